@@ -37,6 +37,7 @@ pub mod limits;
 pub mod link;
 pub mod memory;
 pub mod pki;
+mod race;
 pub mod relay;
 pub mod report;
 mod request_client;

@@ -5,12 +5,10 @@
 //! them.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional, join};
 use tokio::net::UnixStream;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::alpn::RELAY_ALPN;
@@ -52,34 +50,19 @@ impl RelayConnection {
     ///
     /// Fails if the site's credentials cannot be loaded, or no active agent responds.
     pub async fn connect(pki_dir: &Path, addresses: &[String]) -> Result<Self, RelayError> {
-        let client = Arc::new(RequestClient::from_pki_dir(pki_dir)?);
-        let mut attempts = JoinSet::new();
-        for address in addresses {
-            let (client, address) = (client.clone(), address.clone());
-            attempts.spawn(async move {
-                Self::connect_to_address(&client, &address)
-                    .await
-                    .map_err(|error| AddressedRequestError { address, error })
-            });
-        }
-        let mut errors = Vec::new();
-        while let Some(Ok(result)) = attempts.join_next().await {
-            match result {
-                Ok(relay) => return Ok(relay),
-                Err(error) => errors.push(error),
-            }
-        }
-        errors.sort_by_key(ToString::to_string);
-        Err(RelayError::NoActiveAgent(errors))
+        let client = RequestClient::from_pki_dir(pki_dir)?;
+        let (agent_address, (send, recv, conn)) = client
+            .connect_to_active_node(RELAY_PROTOCOL, addresses, Self::confirm_active)
+            .await
+            .map_err(RelayError::NoActiveAgent)?;
+        Ok(Self { send, recv, agent_address, _conn: conn })
     }
 
     /// Exchanges one byte to confirm that the agent is active, so that a command is sent to one
     /// agent only.
-    async fn connect_to_address(
-        client: &RequestClient,
-        address: &str,
-    ) -> Result<Self, RequestError> {
-        let conn = client.connect(&RELAY_PROTOCOL, client.local_identity(), address).await?;
+    async fn confirm_active(
+        conn: RequestConnection,
+    ) -> Result<(quinn::SendStream, quinn::RecvStream, RequestConnection), RequestError> {
         let handshake = async {
             let (mut send, mut recv) = conn.open_stream().await?;
             send.write_u8(0).await.ok()?;
@@ -91,7 +74,7 @@ impl RelayConnection {
             .ok()
             .flatten()
             .ok_or(RequestError::InvalidResponse("not the active agent"))?;
-        Ok(Self { send, recv, agent_address: address.to_owned(), _conn: conn })
+        Ok((send, recv, conn))
     }
 
     pub fn agent_address(&self) -> &str {

@@ -10,15 +10,17 @@ use std::time::Duration;
 use quinn::TransportConfig;
 use quinn::crypto::rustls::QuicClientConfig;
 use thiserror::Error;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{Refusal, classify_handshake_error};
 use crate::identity::{Identity, Tenant};
 use crate::limits::{REQUEST_IDLE_TIMEOUT, REQUEST_KEEP_ALIVE_INTERVAL, TenantQuota};
 use crate::pki::PkiError;
+use crate::race::first_success;
 use crate::resolver::Resolver;
 use crate::tls::{self, ServerTrust, TenantTls};
 
+#[derive(Clone, Copy)]
 pub(crate) struct RequestProtocol {
     pub(crate) alpn: &'static [u8],
     pub(crate) max_response_bytes: usize,
@@ -28,7 +30,7 @@ pub(crate) struct RequestProtocol {
 }
 
 /// Authenticates to other members of the tenant with the local member's certificate.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RequestClient(Arc<TenantTls>);
 
 impl RequestClient {
@@ -63,28 +65,87 @@ impl RequestClient {
         exchange.map_err(|_| RequestError::unreachable("no answer in time"))?
     }
 
-    /// Tries only the first address that the name resolves to. The server must authenticate as
-    /// `peer`.
+    /// Tries all addresses that the name resolves to. The server must authenticate as `peer`.
     pub(crate) async fn connect(
         &self,
         protocol: &RequestProtocol,
         peer: &Identity,
         address: &str,
     ) -> Result<RequestConnection, RequestError> {
-        let connecting = async {
-            let resolved = Resolver::global().resolve(address).await;
-            let target = *resolved
-                .first()
-                .ok_or_else(|| RequestError::unreachable("the host name resolves to no address"))?;
-            let trust = ServerTrust::TenantCa { tls: self.0.clone(), peer: Some(peer.clone()) };
-            let (config, refusal) =
-                tls::client_config(trust, Some(&self.0), vec![protocol.alpn.to_vec()])
-                    .map_err(RequestError::unreachable)?;
-            let conn = RequestConnection::connect(target, &peer.tenant, config).await;
-            conn.map_err(|failure| refusal.get().map_or(failure, RequestError::Refused))
+        self.connect_and_confirm(protocol, peer, address, |conn| std::future::ready(Ok(conn))).await
+    }
+
+    /// Like `connect`, but a server counts only if `confirm` succeeds, which needs its own timeout.
+    /// A handshake alone does not tell a site's active node from its standbys.
+    pub(crate) async fn connect_and_confirm<T, F>(
+        &self,
+        protocol: &RequestProtocol,
+        peer: &Identity,
+        address: &str,
+        confirm: fn(RequestConnection) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
+        let deadline = Instant::now() + protocol.connect_timeout;
+        let dial = |target: SocketAddr| {
+            let (client, peer, alpn) = (self.clone(), peer.clone(), protocol.alpn.to_vec());
+            async move {
+                match timeout_at(deadline, client.handshake(target, peer, alpn)).await {
+                    Ok(Ok(conn)) => confirm(conn).await,
+                    Ok(Err(error)) => Err(error),
+                    Err(_) => Err(RequestError::unreachable("connection timed out")),
+                }
+            }
         };
-        let connected = timeout(protocol.connect_timeout, connecting).await;
-        connected.map_err(|_| RequestError::unreachable("connection timed out"))?
+        let result = Resolver::global().race_targets(address, protocol.connect_timeout, dial).await;
+        result.map_err(|errors| {
+            // A refusal says more than a timeout.
+            errors
+                .into_iter()
+                .min_by_key(|error| matches!(error, RequestError::Unreachable(_)))
+                .unwrap_or_else(|| {
+                    RequestError::unreachable("the host name resolves to no address")
+                })
+        })
+    }
+
+    async fn handshake(
+        self,
+        target: SocketAddr,
+        peer: Identity,
+        alpn: Vec<u8>,
+    ) -> Result<RequestConnection, RequestError> {
+        let trust = ServerTrust::TenantCa { tls: self.0.clone(), peer: Some(peer.clone()) };
+        let (config, refusal) = tls::client_config(trust, Some(&self.0), vec![alpn])
+            .map_err(RequestError::unreachable)?;
+        let conn = RequestConnection::connect(target, &peer.tenant, config).await;
+        conn.map_err(|failure| refusal.get().map_or(failure, RequestError::Refused))
+    }
+
+    /// Tries all `addresses` of the local site at once. Returns the first that passes `confirm`.
+    pub(crate) async fn connect_to_active_node<T, F>(
+        &self,
+        protocol: RequestProtocol,
+        addresses: &[String],
+        confirm: fn(RequestConnection) -> F,
+    ) -> Result<(String, T), Vec<AddressedRequestError>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
+        let mut attempts = Vec::new();
+        for address in addresses {
+            let (client, address) = (self.clone(), address.clone());
+            attempts.push(async move {
+                let site = client.local_identity();
+                let result = client.connect_and_confirm(&protocol, site, &address, confirm).await;
+                result.map_err(|error| AddressedRequestError { address, error })
+            });
+        }
+        let (winner, confirmed) = first_success(attempts, Duration::ZERO).await?;
+        Ok((addresses[winner].clone(), confirmed))
     }
 }
 

@@ -14,9 +14,11 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tierce_sys::fs::AtomicWrite;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use crate::files::read_bounded_file;
 use crate::limits::MAX_DIAL_TARGETS_PER_HOST;
+use crate::race::first_success;
 use crate::sync::lock;
 
 /// Short, because a peer that must be dialled may have moved.
@@ -24,6 +26,8 @@ const DIAL_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Below the five seconds for which the C library waits for a silent name server.
 const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(3);
+/// All targets of a name must get their turn within the shortest connect timeout, one second.
+const TARGET_STAGGER: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
@@ -123,6 +127,26 @@ impl Resolver {
         }
     }
 
+    /// Dials all targets of `address`, and remembers the first that succeeds. The list of errors is
+    /// empty if no target is known within `lookup_timeout`.
+    pub(crate) async fn race_targets<T, E, F>(
+        self: &Arc<Self>,
+        address: &str,
+        lookup_timeout: Duration,
+        dial: impl Fn(SocketAddr) -> F,
+    ) -> Result<T, Vec<E>>
+    where
+        T: Send + 'static,
+        E: Send + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let targets = timeout(lookup_timeout, self.resolve(address)).await.unwrap_or_default();
+        let attempts: Vec<F> = targets.iter().copied().map(dial).collect();
+        let (winner, value) = first_success(attempts, TARGET_STAGGER).await?;
+        self.record_good_target(address, targets[winner]);
+        Ok(value)
+    }
+
     /// Call this only after the peer at `target` has proved its identity.
     pub(crate) fn record_good_target(self: &Arc<Self>, address: &str, target: SocketAddr) {
         let previous = lock(&self.entries).get_mut(address).map(|e| e.last_good.replace(target));
@@ -196,7 +220,6 @@ impl Resolver {
 #[cfg(test)]
 mod tests {
     use tierce_tests::wait::{Wait, wait_for_async};
-    use tokio::time::timeout;
 
     use super::*;
 
@@ -248,5 +271,19 @@ mod tests {
             assert!(resolver.spawn(Resolver::save));
         }
         Wait::new("four threads end", TIMEOUT).until(|| Arc::strong_count(&resolver) == 2);
+    }
+
+    #[tokio::test]
+    async fn race_passes_silent_and_refusing_targets_and_remembers_the_winner() {
+        let resolver = Resolver::new(|_| Ok(vec![target(1), target(2), target(3)]));
+        let dial = |to: SocketAddr| async move {
+            if to == target(1) {
+                std::future::pending::<()>().await;
+            }
+            if to == target(2) { Err("refused") } else { Ok(to) }
+        };
+        let winner = timeout(TIMEOUT, resolver.race_targets(NAME, TIMEOUT, dial)).await.unwrap();
+        assert_eq!(winner, Ok(target(3)));
+        assert_eq!(resolver.resolve(NAME).await, [3, 1, 2].map(target));
     }
 }

@@ -27,79 +27,68 @@ pub(crate) const LEASE_PROTOCOL: RequestProtocol = RequestProtocol {
 };
 
 /// Maps a request to its response. It runs on the async runtime, so it must not block.
+/// An empty request is a probe, and must have no effect.
 pub type LeaseQueryHandler = Arc<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
 
-/// Queries the site's active node for leases. The connection stays open between queries.
-#[derive(Debug)]
+/// Finds the site's active node.
+#[derive(Clone, Debug)]
 pub struct LeaseClient {
     client: RequestClient,
     addresses: Vec<String>,
-    conn: Option<RequestConnection>,
 }
 
 impl LeaseClient {
-    /// `addresses` are the `host:port` candidates for the site's active node, tried in order.
-    /// Nothing is connected until the first query.
+    /// `addresses` are the `host:port` candidates for the site's active node. Uses blocking I/O.
     ///
     /// # Errors
     ///
     /// Fails if the site's credentials cannot be loaded from `pki_dir`.
     pub fn new(pki_dir: &Path, addresses: Vec<String>) -> Result<Self, PkiError> {
-        Ok(Self { client: RequestClient::from_pki_dir(pki_dir)?, addresses, conn: None })
+        Ok(Self { client: RequestClient::from_pki_dir(pki_dir)?, addresses })
     }
 
-    /// Connects to the current address, unless a connection exists.
+    /// Tries all addresses at once, and keeps the first that answers a probe. A real request must
+    /// not race, because a late copy of it would report an outdated state.
     ///
     /// # Errors
     ///
-    /// Fails if the node is unreachable or refuses the connection.
-    pub async fn connect(&mut self) -> Result<(), AddressedRequestError> {
-        if self.conn.is_none() {
-            let address = self.addresses.first().cloned().unwrap_or_default();
-            let conn =
-                self.client.connect(&LEASE_PROTOCOL, self.client.local_identity(), &address).await;
-            self.conn = Some(conn.map_err(|error| self.rotate_address_after_error(error))?);
-        }
-        Ok(())
+    /// Returns the error of each address if none has an active node.
+    pub async fn connect(self) -> Result<LeaseConnection, Vec<AddressedRequestError>> {
+        let (address, conn) =
+            self.client.connect_to_active_node(LEASE_PROTOCOL, &self.addresses, probe).await?;
+        Ok(LeaseConnection { address, conn })
     }
+}
 
-    /// Sends `request` to the current address, without retrying. After an error, the next query
-    /// goes to the next address.
+/// Stays open between queries.
+#[derive(Debug)]
+pub struct LeaseConnection {
+    address: String,
+    conn: RequestConnection,
+}
+
+impl LeaseConnection {
+    /// Sends `request` without retrying. Drop the connection after an error.
     ///
     /// # Errors
     ///
-    /// Fails if the node is unreachable, refuses the connection, or does not respond in time.
-    pub async fn query(&mut self, request: &[u8]) -> Result<Vec<u8>, AddressedRequestError> {
-        self.connect().await?;
-        let Some(conn) = &self.conn else {
-            return Err(self
-                .rotate_address_after_error(RequestError::unreachable("there is no connection")));
-        };
-        let error = match timeout(
-            LEASE_PROTOCOL.request_timeout,
-            conn.request_on_new_stream(request, LEASE_PROTOCOL.max_response_bytes),
-        )
-        .await
-        {
-            Ok(Some(response)) => return Ok(response),
-            Ok(None) => match self.conn.take() {
-                Some(conn) => conn.close().await,
-                None => None,
-            },
-            Err(_) => None,
-        };
-        self.conn = None;
-        Err(self.rotate_address_after_error(
-            error.unwrap_or_else(|| RequestError::unreachable("no answer in time")),
-        ))
+    /// Fails if the connection has ended, or the node does not respond in time.
+    pub async fn query(&self, request: &[u8]) -> Result<Vec<u8>, AddressedRequestError> {
+        let response = exchange(&self.conn, request).await;
+        response.map_err(|error| AddressedRequestError { address: self.address.clone(), error })
     }
+}
 
-    fn rotate_address_after_error(&mut self, error: RequestError) -> AddressedRequestError {
-        let address = self.addresses.first().cloned().unwrap_or_default();
-        let next = 1.min(self.addresses.len());
-        self.addresses.rotate_left(next);
-        AddressedRequestError { address, error }
-    }
+async fn probe(conn: RequestConnection) -> Result<RequestConnection, RequestError> {
+    exchange(&conn, &[]).await?;
+    Ok(conn)
+}
+
+async fn exchange(conn: &RequestConnection, request: &[u8]) -> Result<Vec<u8>, RequestError> {
+    let response = conn.request_on_new_stream(request, LEASE_PROTOCOL.max_response_bytes);
+    timeout(LEASE_PROTOCOL.request_timeout, response).await.ok().flatten().ok_or_else(|| {
+        conn.close_error().unwrap_or_else(|| RequestError::unreachable("no answer in time"))
+    })
 }
 
 /// Returns when the connection closes, or when a query fails or times out.

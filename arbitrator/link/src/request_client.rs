@@ -251,13 +251,17 @@ impl RequestConnection {
         recv.read_to_end(max_response_bytes).await.ok()
     }
 
+    pub(crate) fn close_error(&self) -> Option<RequestError> {
+        self.conn.close_reason().map(RequestError::from)
+    }
+
     /// Closes the connection cleanly. If it had already ended, returns why.
     pub(crate) async fn close(self) -> Option<RequestError> {
         // Read the reason first, because closing would overwrite it.
-        let close_error = self.conn.close_reason();
+        let close_error = self.close_error();
         self.conn.close(0u32.into(), b"done");
         // Give the close frame time to reach the server.
         self.endpoint.wait_idle().await;
-        close_error.map(RequestError::from)
+        close_error
     }
 }

@@ -14,13 +14,14 @@ async fn lease_queries_require_the_sites_own_certificate() {
     rome.link.serve_lease_queries(Arc::new(|request| [request, b"!".as_slice()].concat()));
     let unused_addr =
         std::net::UdpSocket::bind(ephemeral_loopback_addr()).unwrap().local_addr().unwrap();
-    let addresses = vec![unused_addr.to_string(), rome.addr().to_string()];
+    let standby = TestMember::start(&dir, test_link_settings());
+    let mut addresses = vec![unused_addr.to_string(), standby.addr().to_string()];
+    let errors = LeaseClient::new(&dir, addresses.clone()).unwrap().connect().await.unwrap_err();
+    assert_eq!(errors.into_iter().map(|error| error.address).collect::<Vec<_>>(), addresses);
 
-    let mut node = LeaseClient::new(&dir, addresses.clone()).unwrap();
-    assert!(
-        node.query(b"a").await.unwrap_err().to_string().contains(&unused_addr.to_string()),
-        "the error must name the unreachable address"
-    );
+    // Neither a dead address nor a standby hides the active node from the first attempt.
+    addresses.push(rome.addr().to_string());
+    let node = LeaseClient::new(&dir, addresses).unwrap().connect().await.unwrap();
     for request in [&b"b"[..], b"c"] {
         assert_eq!(node.query(request).await.unwrap(), [request, b"!"].concat());
     }
@@ -30,17 +31,15 @@ async fn lease_queries_require_the_sites_own_certificate() {
 
     for (role, name) in [(Role::Site, "paris"), (Role::Arbitrator, "zurich")] {
         let dir = fixture.issue_credentials(role, name);
-        let mut other = LeaseClient::new(&dir, vec![rome.addr().to_string()]).unwrap();
-        let error = other.query(b"until when?").await.unwrap_err().to_string();
+        let other = LeaseClient::new(&dir, vec![rome.addr().to_string()]).unwrap();
+        let error = other.connect().await.unwrap_err()[0].to_string();
         assert!(error.contains("name-mismatch"), "{error}");
     }
     let foreign_ca = TenantFixture::new("acme");
-    let mut foreign_client = LeaseClient::new(
+    let foreign_client = LeaseClient::new(
         &foreign_ca.issue_credentials(Role::Site, "rome"),
         vec![rome.addr().to_string()],
     )
     .unwrap();
-    assert!(
-        foreign_client.query(b"until when?").await.unwrap_err().to_string().contains("wrong-ca")
-    );
+    assert!(foreign_client.connect().await.unwrap_err()[0].to_string().contains("wrong-ca"));
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_config::{Config, TicketConfig};
-use tierce_link::lease::LeaseClient;
+use tierce_link::lease::{LeaseClient, LeaseConnection};
 use tierce_ticket::delegation::DelegatedLease;
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{Term, TicketId};
@@ -132,16 +132,14 @@ async fn poll_active_agent(
     response_tx: mpsc::Sender<TimedLeaseResponse>,
 ) {
     let local_member = config.members.iter().filter(|member| member.name == config.site);
-    let mut addresses: Vec<String> =
-        local_member.flat_map(|member| member.addresses.clone()).collect();
+    let addresses: Vec<String> = local_member.flat_map(|member| member.addresses.clone()).collect();
     let interval = (config.timing().renew_interval / 2).min(MAX_FOLLOWER_POLL_INTERVAL);
     let mut last_error = String::new();
-    let mut keep_address_until = Instant::now();
     loop {
         // Create a new client after each failure, because the certificate may have been replaced.
         let reason = match connect_to_active_agent(&config, &addresses).await {
             Err(reason) => reason,
-            Ok(mut follower) => loop {
+            Ok(follower) => loop {
                 let requested_at = now();
                 let payload = serde_json::to_vec(&*request_rx.borrow()).unwrap_or_default();
                 let response = follower.query(&payload).await.map_err(|e| e.to_string());
@@ -152,7 +150,6 @@ async fn poll_active_agent(
                     // The active agent has just restarted. The last lease stays in force.
                     Ok(None) => sleep(interval / 4).await,
                     Ok(Some(response)) => {
-                        keep_address_until = Instant::now() + config.timing().promise;
                         if !std::mem::take(&mut last_error).is_empty() {
                             tracing::info!("connected to the active agent of {}", config.site);
                         }
@@ -173,28 +170,27 @@ async fn poll_active_agent(
             tracing::warn!("cannot reach the active agent of {}: {reason}", config.site);
             last_error = reason;
         }
-        if Instant::now() >= keep_address_until && !addresses.is_empty() {
-            addresses.rotate_left(1);
-        }
         sleep(FOLLOWER_RECONNECT_DELAY).await;
     }
 }
 
-/// Dials the first address in overlapping attempts, and returns the first result. One attempt would
+/// Dials all addresses in overlapping attempts, and returns the first result. One attempt would
 /// repeat its handshake only after a second, which a lease cannot spare at the end of a cut.
 async fn connect_to_active_agent(
     config: &Config,
     addresses: &[String],
-) -> Result<LeaseClient, String> {
+) -> Result<LeaseConnection, String> {
     let mut attempts = JoinSet::new();
     loop {
-        let mut client =
+        let client =
             LeaseClient::new(&config.pki_dir(), addresses.to_vec()).map_err(|e| e.to_string())?;
-        attempts.spawn(async move { client.connect().await.map(|()| client) });
+        attempts.spawn(client.connect());
         if let Ok(Some(Ok(result))) =
             timeout(MAX_FOLLOWER_POLL_INTERVAL, attempts.join_next()).await
         {
-            return result.map_err(|e| e.to_string());
+            return result.map_err(|errors| {
+                errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+            });
         }
     }
 }

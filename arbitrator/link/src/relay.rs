@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::alpn::RELAY_ALPN;
+use crate::join::run_blocking;
 use crate::limits::RELAY_CONNECT_TIMEOUT;
 use crate::pki::PkiError;
 use crate::request_client::{
@@ -50,7 +51,8 @@ impl RelayConnection {
     ///
     /// Fails if the site's credentials cannot be loaded, or no active agent responds.
     pub async fn connect(pki_dir: &Path, addresses: &[String]) -> Result<Self, RelayError> {
-        let client = RequestClient::from_pki_dir(pki_dir)?;
+        let pki_dir = pki_dir.to_owned();
+        let client = run_blocking(move || RequestClient::from_pki_dir(&pki_dir)).await?;
         let (agent_address, (send, recv, conn)) = client
             .connect_to_active_node(RELAY_PROTOCOL, addresses, Self::confirm_active)
             .await

@@ -135,9 +135,16 @@ async fn poll_active_agent(
     let addresses: Vec<String> = local_member.flat_map(|member| member.addresses.clone()).collect();
     let interval = (config.timing().renew_interval / 2).min(MAX_FOLLOWER_POLL_INTERVAL);
     let mut last_error = String::new();
+    let pki_dir = config.pki_dir();
+    let load = move || LeaseClient::new(&pki_dir, addresses).map_err(|e| e.to_string());
+    let mut loader = BackgroundLoader { loading: JoinSet::new(), latest: None };
     loop {
-        // Create a new client after each failure, because the certificate may have been replaced.
-        let reason = match connect_to_active_agent(&config, &addresses).await {
+        // Reload after each failure, because the certificate may have been replaced.
+        let connected = match loader.refresh(load.clone()).await {
+            Ok(client) => connect_to_active_agent(&client).await,
+            Err(reason) => Err(reason),
+        };
+        let reason = match connected {
             Err(reason) => reason,
             Ok(follower) => loop {
                 let requested_at = now();
@@ -174,17 +181,40 @@ async fn poll_active_agent(
     }
 }
 
+/// Keeps the last good result of a read, so that a stalled disk cannot delay a reconnect.
+struct BackgroundLoader<T> {
+    loading: JoinSet<Result<T, String>>,
+    latest: Option<T>,
+}
+
+impl<T: Clone + Send + 'static> BackgroundLoader<T> {
+    /// Starts `load` unless one is under way. Waits or fails only if none has succeeded yet.
+    async fn refresh(
+        &mut self,
+        load: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        if self.loading.is_empty() {
+            self.loading.spawn_blocking(load);
+        }
+        let finished = if self.latest.is_some() {
+            self.loading.try_join_next()
+        } else {
+            self.loading.join_next().await
+        };
+        match finished {
+            Some(Ok(Ok(value))) => Ok(self.latest.insert(value).clone()),
+            Some(Ok(Err(reason))) => self.latest.clone().ok_or(reason),
+            _ => self.latest.clone().ok_or_else(|| "the read was interrupted".to_owned()),
+        }
+    }
+}
+
 /// Dials all addresses in overlapping attempts, and returns the first result. One attempt would
 /// repeat its handshake only after a second, which a lease cannot spare at the end of a cut.
-async fn connect_to_active_agent(
-    config: &Config,
-    addresses: &[String],
-) -> Result<LeaseConnection, String> {
+async fn connect_to_active_agent(client: &LeaseClient) -> Result<LeaseConnection, String> {
     let mut attempts = JoinSet::new();
     loop {
-        let client =
-            LeaseClient::new(&config.pki_dir(), addresses.to_vec()).map_err(|e| e.to_string())?;
-        attempts.spawn(client.connect());
+        attempts.spawn(client.clone().connect());
         if let Ok(Some(Ok(result))) =
             timeout(MAX_FOLLOWER_POLL_INTERVAL, attempts.join_next()).await
         {
@@ -456,5 +486,22 @@ mod tests {
             },
         );
         assert_eq!(lease.deadline, sent + Duration::from_secs(9));
+    }
+
+    #[tokio::test]
+    async fn stalled_reload_leaves_the_previous_credentials_in_use() {
+        let mut loader = BackgroundLoader::<u8> { loading: JoinSet::new(), latest: None };
+        assert_eq!(loader.refresh(|| Ok(1)).await, Ok(1));
+        let (disk_tx, disk_rx) = std::sync::mpsc::channel::<u8>();
+        let limit = Duration::from_secs(20);
+        let stalled = move || Ok(disk_rx.recv_timeout(limit).unwrap_or_default());
+        assert_eq!(loader.refresh(stalled).await, Ok(1));
+        disk_tx.send(2).unwrap();
+        let reloaded = async {
+            while loader.refresh(|| Ok(3)).await != Ok(2) {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(limit, reloaded).await.unwrap();
     }
 }

@@ -70,6 +70,7 @@ pub(super) async fn run(
         }
     }
     let exit_action = loop {
+        standby.set_promise(lease.timing.promise);
         let stop_time = lease
             .next_stop_begin_time()
             .map_or_else(far_future, |at| Instant::now() + at.since(now()));
@@ -133,7 +134,9 @@ async fn poll_active_agent(
 ) {
     let local_member = config.members.iter().filter(|member| member.name == config.site);
     let addresses: Vec<String> = local_member.flat_map(|member| member.addresses.clone()).collect();
-    let interval = (config.timing().renew_interval / 2).min(MAX_FOLLOWER_POLL_INTERVAL);
+    let poll_interval =
+        |timing: Timing| (timing.renew_interval / 2).min(MAX_FOLLOWER_POLL_INTERVAL);
+    let mut interval = poll_interval(config.timing());
     let mut last_error = String::new();
     let pki_dir = config.pki_dir();
     let load = move || LeaseClient::new(&pki_dir, addresses).map_err(|e| e.to_string());
@@ -151,12 +154,14 @@ async fn poll_active_agent(
                 let payload = serde_json::to_vec(&*request_rx.borrow()).unwrap_or_default();
                 let response = follower.query(&payload).await.map_err(|e| e.to_string());
                 let response = response.and_then(|text| {
-                    serde_json::from_slice(&text).map_err(|e| format!("invalid response: {e}"))
+                    serde_json::from_slice::<Option<LeaseResponse>>(&text)
+                        .map_err(|e| format!("invalid response: {e}"))
                 });
                 match response {
                     // The active agent has just restarted. The last lease stays in force.
                     Ok(None) => sleep(interval / 4).await,
                     Ok(Some(response)) => {
+                        interval = poll_interval(response.timing);
                         if !std::mem::take(&mut last_error).is_empty() {
                             tracing::info!("connected to the active agent of {}", config.site);
                         }

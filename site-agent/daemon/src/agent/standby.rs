@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tierce_cluster::agent::{
     AgentConnection, AgentReadHalf, AgentToNode, AgentWriteHalf, Journal, JournalWrite,
@@ -20,7 +21,7 @@ use tierce_store::OwnedRecord;
 use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -93,10 +94,10 @@ pub(super) async fn stand_by_until_activated(
 }
 
 /// The service manager kills an agent that misses its watchdog, even on standby.
-async fn feed_systemd_watchdog(promise: std::time::Duration) {
+async fn feed_systemd_watchdog(promise_rx: watch::Receiver<Duration>) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     loop {
-        notify_systemd_watchdog(promise);
+        notify_systemd_watchdog(*promise_rx.borrow());
         sleep(limit / 3).await;
     }
 }
@@ -105,6 +106,7 @@ async fn feed_systemd_watchdog(promise: std::time::Duration) {
 /// serve metrics and diagnostic reports.
 pub(super) struct StandbyServices {
     report_listener: StandbyListener,
+    promise_tx: watch::Sender<Duration>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -126,8 +128,8 @@ impl StandbyServices {
             "agent is on standby until this node is chosen to represent the site"
         );
         let relay = relay::serve(bound, backend, config.clone(), inspect_command, config_path);
-        let mut tasks =
-            vec![tokio::spawn(relay), tokio::spawn(feed_systemd_watchdog(config.timing().promise))];
+        let (promise_tx, promise_rx) = watch::channel(config.timing().promise);
+        let mut tasks = vec![tokio::spawn(relay), tokio::spawn(feed_systemd_watchdog(promise_rx))];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());
         let metrics_listener = bind_metrics(config).await?;
         tasks.extend(
@@ -136,7 +138,12 @@ impl StandbyServices {
         );
         let report_listener =
             StandbyListener::spawn(config).map_err(StartError::io("cannot start a thread"))?;
-        Ok(Self { report_listener, tasks })
+        Ok(Self { report_listener, promise_tx, tasks })
+    }
+
+    /// Makes systemd's watchdog follow the lease in force, which may be longer than the file's.
+    pub(super) fn set_promise(&self, promise: Duration) {
+        self.promise_tx.send_replace(promise);
     }
 
     pub(super) async fn stop(self) {

@@ -114,12 +114,12 @@ fn notify_member_if_revoked(shared: &AgentContext) {
 /// a certificate that an operator has replaced on disk.
 pub(super) async fn run_renewal_loop(link: &Link, config: &Config) {
     loop {
-        let renewed = match parse_tenant(config).map(|tenant| link.reload_tenant(&tenant)) {
-            Ok(Ok(_)) => renew_if_expiring(link, config).await,
-            Ok(Err(e)) => Err(e.into()),
-            Err(e) => Err(e.into()),
+        let renew = async {
+            let tenant = parse_tenant(config)?;
+            link.reload_tenant_async(&tenant).await?;
+            renew_if_expiring(link, config).await
         };
-        if let Err(error) = renewed {
+        if let Err(error) = renew.await {
             tracing::warn!("certificate renewal failed: {error}");
         }
         if let Err(error) = update_revocation_list(link, config).await {

@@ -138,6 +138,13 @@ impl TenantTable {
         write_lock(&self.tenants).insert(tls.local_cert.identity.tenant.clone(), tls);
     }
 
+    /// Returns false, and changes nothing, if `old` has been replaced or removed meanwhile.
+    pub(crate) fn compare_and_swap(&self, old: &Arc<TenantTls>, new: Arc<TenantTls>) -> bool {
+        let mut tenants = write_lock(&self.tenants);
+        let entry = tenants.get_mut(&old.local_cert.identity.tenant);
+        entry.filter(|current| Arc::ptr_eq(current, old)).map(|current| *current = new).is_some()
+    }
+
     pub(crate) fn remove(&self, tenant: &Tenant) -> Option<Arc<TenantTls>> {
         write_lock(&self.tenants).remove(tenant)
     }

@@ -279,7 +279,10 @@ impl Link {
             });
         }
         let new = Arc::new(new);
-        self.inner.tenants.insert(new.clone());
+        if !self.inner.tenants.compare_and_swap(&old, new.clone()) {
+            // A concurrent reload may have read a newer revocation list.
+            return self.reload_tenant(tenant);
+        }
         self.inner.close_revoked_connections(&new);
         Ok(new.local_cert.clone())
     }

@@ -148,6 +148,9 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job("sim-liar", "simulates a member that lies", |cx| {
         run_with_seed(cx, "tierce-sim --hours 0.25 --faults 60 --liar --from")
     }),
+    long_job("sim-budgets", "simulates faults that must stop no service", |cx| {
+        run_with_seed(cx, "tierce-sim --hours 0.25 --faults 40 --within-budgets --from")
+    }),
     long_job("model-small", "explores all small scopes completely", |cx| {
         cx.run_release_binaries(&["tierce-model"])
     }),

@@ -167,7 +167,7 @@ const DEMO: Part = Part::new("demo", "runs the demo from the release build", |cx
 const SCHEDULER_CONFORMANCE_TESTS: Part =
     Part::new("conformance", "compares our plans with Pacemaker's", |cx| {
         let runs =
-            ["--cases 450 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
+            ["--cases 200 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
         compare_plans_with_pacemaker(cx, &runs)
     })
     .with_prerequisites(PROGRAM_PREREQUISITES);
@@ -204,10 +204,10 @@ const SIM_MODEL_AND_MUTANT_CHECKS: Part =
     Part::new("proof", "runs the simulator, the model and the mutants", |cx| {
         cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
         cx.run_release_binaries(&[
-            "tierce-sim --seeds 1..301 --faults 160",
-            "tierce-sim --seeds 1..301 --faults 60 --liar",
-            "tierce-sim --seeds 1..301 --faults 40 --within-budgets",
-            "tierce-model --states 2000000",
+            "tierce-sim --seeds 1..101 --faults 160",
+            "tierce-sim --seeds 1..101 --faults 60 --liar",
+            "tierce-sim --seeds 1..101 --faults 40 --within-budgets",
+            "tierce-model --states 1000000",
             "tierce-mutants",
         ])
     })

@@ -227,6 +227,7 @@ fn faulty_guest_resets_before_peer_mounts_root() {
 }
 
 #[test]
+#[ignore = "it builds and boots a guest for minutes: tests/run guests"]
 fn guest_seeing_two_state_disks_does_not_mount_root() {
     let Some(pair) = GuestPair::new("initramfs-tools") else { return };
     // A clone has the same UUID.

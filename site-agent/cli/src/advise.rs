@@ -155,7 +155,7 @@ pub(crate) fn run(ctx: &CliContext, args: &AdviseArgs) -> Result<Exit, Failure> 
             codes::INVALID_STATE,
             "no profile fits these links and disks",
             "with any of them a slow member would look like a dead one",
-            remedy!("the paths between the sites: ping, mtr"),
+            remedy!("the slow link or disk: ping, mtr, iostat"),
             remedy!(
                 "repair it, or set the times one by one and check them: {}",
                 Tierce::ConfigCheck

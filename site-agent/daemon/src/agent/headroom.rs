@@ -32,6 +32,13 @@ pub(super) struct HeadroomMonitor {
     last_starts: BTreeMap<TicketId, Option<HolderTime>>,
 }
 
+impl HeadroomMonitor {
+    /// Needed when the renewal period changes, because the old period could look like a stall.
+    pub(super) fn forget_heartbeat(&mut self) {
+        self.last_heartbeat = None;
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Heartbeat {
     at: HolderTime,

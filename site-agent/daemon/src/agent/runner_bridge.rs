@@ -102,6 +102,7 @@ impl Agent {
         self.startup_log_index = known;
         if timing != self.lease_timing {
             self.lease_timing = timing;
+            self.headroom.forget_heartbeat();
             let config = self.shared.config();
             let timing = super::config_sync::runner_timing(timing, &config);
             self.shared.runner.reconfigure(config.tickets.clone(), timing);

@@ -153,7 +153,14 @@ pub(crate) fn run_to_success(command: &mut Command, timeout: Duration) -> std::i
 
 /// The guard and the node process keep running, so they would ignore a change of their settings.
 fn check_settings(old: &Config, new: &Config) -> Result<(), RestartError> {
-    let node_settings = |config: &Config| serde_json::to_value(config.node_settings()).ok();
+    let node_settings = |config: &Config| {
+        let mut settings = config.node_settings()?;
+        // This budget follows the profile. The node only warns with it, and enforces its lease's.
+        for policy in &mut settings.ticket_policies {
+            policy.stop_budget.0 = Duration::ZERO;
+        }
+        serde_json::to_value(settings).ok()
+    };
     if old.root_ticket().is_some() {
         return Err(RestartError::RootTicket);
     }
@@ -262,6 +269,24 @@ fn check_active_ticket(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_with_pinned_times_may_change_its_profile() {
+        let parse = |profile: &str, keys: &str| {
+            let text = format!(
+                "tenant = 't'\nsite = 's'\nnode = 'n1'\nprofile = '{profile}'\n{keys}\n\
+                 ticket = [{{ name = 'web' }}]\n\
+                 member = [{{ name = 's', role = 'site', nodes = [\
+                 {{ name = 'n1', id = 1, addresses = ['10.0.0.1'] }}] }}]"
+            );
+            Config::parse(&text, Path::new("/none/agent.toml")).unwrap()
+        };
+        let (lan, wan) = (parse("lan", ""), parse("wan", ""));
+        let pinned = parse("wan", "cluster = { token-ms = 1600, guard-margin-ms = 1000 }");
+        check_settings(&lan, &pinned).unwrap();
+        check_settings(&pinned, &lan).unwrap();
+        assert!(check_settings(&lan, &wan).is_err() && check_settings(&wan, &lan).is_err());
+    }
 
     #[test]
     fn only_an_unchanged_running_ticket_without_own_speaker_survives() {

@@ -184,6 +184,7 @@ pub(super) struct RunnerTask {
     pub(super) next_liveness_probe_at: HolderTime,
     pub(super) is_probing_liveness: bool,
     pub(super) is_extending_leases: bool,
+    pub(super) is_extension_outdated: bool,
     pub(super) is_scanning_processes: bool,
     pub(super) tickets_awaiting_process_scan: BTreeSet<String>,
     /// Resources found running at startup may continue without a command until this time.
@@ -241,6 +242,7 @@ impl RunnerTask {
             next_liveness_probe_at: now,
             is_probing_liveness: false,
             is_extending_leases: false,
+            is_extension_outdated: false,
             is_scanning_processes: false,
             tickets_awaiting_process_scan: BTreeSet::new(),
             startup_grace_deadline: grace,
@@ -366,8 +368,7 @@ impl RunnerTask {
                     );
                 }
                 RunnerRequest::Reconfigure(tickets, timing) => {
-                    self.timing = timing;
-                    self.guard.set_timing(guard::to_guard_timing(&timing));
+                    self.set_timing(now, timing);
                     self.load_ticket_settings(&tickets);
                     self.update_reported_readiness();
                 }

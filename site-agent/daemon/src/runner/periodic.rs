@@ -11,6 +11,7 @@ use tierce_executor::tag;
 use tierce_ticket::ids::Term;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;
+use tierce_ticket::timing::Timing;
 
 use super::event_loop::{RunnerTask, TaskResult};
 use super::settings::{LeaseLossAction, ServiceComponent};
@@ -110,6 +111,21 @@ impl RunnerTask {
         self.lease_file.write_deadline(deadline);
     }
 
+    /// Passes the new margins on at once. Under shorter times, no renewal moves the deadline until
+    /// the last long lease has almost ended, and by then the old margins would cut the service.
+    pub(super) fn set_timing(&mut self, now: HolderTime, timing: Timing) {
+        if std::mem::replace(&mut self.timing, timing) == timing {
+            return;
+        }
+        self.guard.set_timing(guard::to_guard_timing(&timing));
+        self.next_liveness_probe_at = now;
+        if self.lease_deadline.is_some_and(|end| now + timing.watchdog_with_drift() < end) {
+            self.renew_endpoints();
+            self.is_extension_outdated = self.is_extending_leases;
+            self.extend_cluster_leases();
+        }
+    }
+
     pub(super) fn renew_endpoints(&mut self) {
         let open: Vec<(usize, HolderTime)> = (0..self.tickets.len())
             .filter(|index| self.tickets[*index].settings.address.is_some())
@@ -164,6 +180,9 @@ impl RunnerTask {
         self.is_extending_leases = false;
         if let Err(reason) = result {
             tracing::warn!("cannot pass the renewed lease to the local cluster: {reason}");
+        }
+        if std::mem::take(&mut self.is_extension_outdated) {
+            self.extend_cluster_leases();
         }
     }
 

@@ -28,7 +28,7 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use super::clock;
 use super::endpoints::{EndpointError, Endpoints};
 use super::guard;
-use super::last_lease::{LeaseDeadlineFile, startup_grace_deadline};
+use super::last_lease::{self, LeaseDeadlineFile, startup_grace_deadline};
 use super::limits::{MAX_CONCURRENT_HANDLERS, MAX_CONCURRENT_STOPS};
 use super::protection::ProtectionInputs;
 use super::readiness::ReadinessChecks;
@@ -206,6 +206,8 @@ impl RunnerTask {
         let now = clock::now();
         let backend = options.backend.clone();
         let grace = startup_grace_deadline(backend.agent_role(), &timing, now, previous_deadline);
+        let grace =
+            last_lease::extend_grace_after_clean_shutdown(&config.runtime_dir(), now, grace);
         let monitor = SiteMonitor::new(config, backend.clone());
         Self {
             reconciler: super::reconcile::build_reconciler(&executor, &*backend),
@@ -268,6 +270,12 @@ impl RunnerTask {
             self.sync_reconciler_units();
             if let Some(reply) = shutdown_reply {
                 self.shutdown().await;
+                // A cluster can start resources while this agent is away.
+                if !self.backend.is_clustered()
+                    && self.tickets.iter().all(|entry| entry.state_machine.is_stopped_and_idle())
+                {
+                    last_lease::mark_clean_shutdown(&self.options.config.runtime_dir());
+                }
                 let _ = reply.send(());
                 return;
             }

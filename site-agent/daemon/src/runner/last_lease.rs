@@ -8,6 +8,7 @@
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
@@ -17,6 +18,9 @@ use crate::backend::AgentRole;
 /// The number of digits in `u64::MAX`. With a fixed width, each write fully overwrites the previous
 /// one.
 const DEADLINE_DIGITS: usize = 20;
+const CLEAN_SHUTDOWN_MARKER: &str = "runner.stopped";
+/// Short, because a service that somebody has started by hand keeps running for this long.
+const GRACE_AFTER_CLEAN_SHUTDOWN: Duration = Duration::from_secs(1);
 
 pub(crate) struct LeaseDeadlineFile {
     file: Option<File>,
@@ -75,6 +79,25 @@ pub(super) fn startup_grace_deadline(
     }
 }
 
+/// Tells the next agent that all resources were confirmed stopped when this one ended.
+pub(super) fn mark_clean_shutdown(runtime_dir: &Path) {
+    // Without the marker, the next agent assumes a crash, which is safe.
+    let _ = std::fs::write(runtime_dir.join(CLEAN_SHUTDOWN_MARKER), "");
+}
+
+/// Leaves time for the probes if nothing runs under the old lease. An urgent stop would cancel
+/// them, and can exceed a short stop budget even for a service that is already stopped.
+///
+/// Removes the marker, so that it cannot apply to a later crash.
+pub(super) fn extend_grace_after_clean_shutdown(
+    runtime_dir: &Path,
+    now: HolderTime,
+    deadline: HolderTime,
+) -> HolderTime {
+    let was_clean = std::fs::remove_file(runtime_dir.join(CLEAN_SHUTDOWN_MARKER)).is_ok();
+    if was_clean { deadline.max(now + GRACE_AFTER_CLEAN_SHUTDOWN) } else { deadline }
+}
+
 #[cfg(test)]
 mod tests {
     use tierce_ticket::timing::Profile;
@@ -94,6 +117,16 @@ mod tests {
         assert_eq!(LeaseDeadlineFile::open(dir.path()).1, None);
         std::fs::write(dir.path().join("runner.lease"), "garbage").unwrap();
         assert_eq!(LeaseDeadlineFile::open(dir.path()).1, None);
+    }
+
+    #[test]
+    fn clean_shutdown_extends_grace_of_next_start_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let (expired, now) = (HolderTime::from_nanos(1), HolderTime::from_nanos(2));
+        let start = || extend_grace_after_clean_shutdown(dir.path(), now, expired);
+        mark_clean_shutdown(dir.path());
+        assert_eq!(start(), now + GRACE_AFTER_CLEAN_SHUTDOWN);
+        assert_eq!(start(), expired, "after a crash, the old lease applies");
     }
 
     #[test]

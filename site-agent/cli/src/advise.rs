@@ -18,7 +18,7 @@ use tierce_ticket::timing::{Profile, format_exact_duration};
 
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::format_duration;
+use crate::format::{format_budget_millis, format_duration};
 use crate::table::{Cell, Table, Tone};
 use crate::{CliContext, local};
 
@@ -86,12 +86,19 @@ struct Conditions {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum ProfileMismatch {
-    #[error("{subject} {}; the limit is {}", format_duration(*.actual), format_duration(*.limit))]
+    #[error("{subject} {}", format_excess(*.actual, *.limit))]
     TooSlow { subject: &'static str, actual: Duration, limit: Duration },
     #[error("a site of many nodes needs more time to replace its acting node (I6)")]
     TooShortForNodes,
     #[error("the times fit, but only you can confirm the preconditions in docs/dedicated.md")]
     UnconfirmedPreconditions,
+}
+
+/// Shows exact times if rounding would make them look equal.
+fn format_excess(actual: Duration, limit: Duration) -> String {
+    let look_equal = format_duration(actual) == format_duration(limit);
+    let show = if look_equal { format_exact_duration } else { format_duration };
+    format!("{}; the limit is {}", show(actual), show(limit))
 }
 
 impl Conditions {
@@ -245,7 +252,7 @@ fn format_advice(conditions: &Conditions, links: &[LinkMeasurement], colour: boo
                 Some(_) => Cell::with_tone("no", Tone::Bad),
             },
             format_exact_duration(timing.promise).into(),
-            format!("below {}", format_duration(blip)).into(),
+            format!("below {}", format_budget_millis(blip.as_millis() as u64)).into(),
             format!("within {}", format_duration(takeover)).into(),
             mismatch.map(|mismatch| mismatch.to_string()).into(),
         ]);
@@ -279,6 +286,13 @@ mod tests {
         for text in ["", "-1", "1/2", "0,412", "fast"] {
             assert!(parse_round_trip(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn slight_excess_differs_from_its_limit() {
+        let text = |us| format_excess(Duration::from_micros(us), Duration::from_millis(10));
+        assert_eq!(text(10_400), "10.400 ms; the limit is 10 ms");
+        assert_eq!(text(12_400), "12 ms; the limit is 10 ms");
     }
 
     #[test]

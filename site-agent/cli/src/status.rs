@@ -14,7 +14,9 @@ use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::{escape_controls, format_millis, format_rfc3339_with_age};
+use crate::format::{
+    escape_controls, format_budget_millis, format_millis, format_rfc3339_with_age,
+};
 use crate::limits::STATUS_WATCH_INTERVAL;
 use crate::local;
 use crate::table::{Cell, Table, Tone};
@@ -224,7 +226,7 @@ pub(crate) fn tickets_table(tickets: &[TicketView], wide: bool, now: SystemTime)
             t.site.as_ref().into(),
             t.term.into(),
             only_wide(t.policy.mode.as_ref().into()),
-            only_wide(format_millis(t.blip_budget_ms).into()),
+            only_wide(format_budget_millis(t.blip_budget_ms).into()),
             only_wide(t.proof.as_ref().into()),
             format_rfc3339_with_age(&t.since, now).into(),
             (&t.until).into(),

@@ -21,7 +21,9 @@ use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::confirm;
 use crate::failure::Failure;
-use crate::format::{escape_controls, format_millis, format_rfc3339_with_age};
+use crate::format::{
+    escape_controls, format_budget_millis, format_millis, format_rfc3339_with_age,
+};
 use crate::limits::{DEFAULT_HISTORY_ENTRIES, DEFAULT_MOVE_TIMEOUT};
 use crate::local;
 use crate::status;
@@ -503,7 +505,7 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
     write_field("next", &t.remedy);
     write_field(
         "blip budget",
-        &format!("a cut below {} never moves it", format_millis(t.blip_budget_ms)),
+        &format!("a cut below {} never moves it", format_budget_millis(t.blip_budget_ms)),
     );
     if let Some(headroom) = &t.headroom {
         write_field("headroom", &crate::status::format_headroom(headroom, now));

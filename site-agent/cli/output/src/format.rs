@@ -37,6 +37,11 @@ pub fn format_millis(ms: u64) -> String {
     format_duration(Duration::from_millis(ms))
 }
 
+/// Like `format_millis`, but always rounds down, so that the text never promises too much.
+pub fn format_budget_millis(ms: u64) -> String {
+    format_millis(if ms < 1_000 { ms } else { ms - ms % 100 })
+}
+
 /// Formats the time in whole seconds, as in "2001-09-09 01:46:40Z". A time before 1970 is shown as
 /// the start of 1970.
 pub fn format_utc(time: SystemTime) -> String {
@@ -92,6 +97,13 @@ mod tests {
             (432_000_000, "5 days"),
         ] {
             assert_eq!(format_millis(millis), text);
+        }
+    }
+
+    #[test]
+    fn budget_is_rounded_down() {
+        for (millis, text) in [(162, "162 ms"), (6_162, "6.1 s"), (9_999, "9.9 s")] {
+            assert_eq!(format_budget_millis(millis), text);
         }
     }
 

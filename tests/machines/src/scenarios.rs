@@ -25,6 +25,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "guests-limits",
     "restart-pacemaker",
     "restart-nodes",
+    "profile-change",
 ];
 
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
@@ -66,6 +67,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("restart", &["tests/machines/pages/restart.md"]),
     ("restart-nodes", &["tests/machines/pages/restart-nodes.md"]),
     ("restart-pacemaker", &[PACEMAKER_PAGE, "tests/machines/pages/restart-pacemaker.md"]),
+    ("profile-change", &["tests/machines/pages/profile-change.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("unit-failures", &["tests/machines/pages/unit-failures.md"]),

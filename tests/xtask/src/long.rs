@@ -55,7 +55,10 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     )
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("restart-clusters", "restarts agents at sites of many nodes", |cx| {
-        parts::run_machine_tests(cx, &["pages", "restart-pacemaker", "restart-nodes"])
+        parts::run_machine_tests(
+            cx,
+            &["pages", "restart-pacemaker", "restart-nodes", "profile-change"],
+        )
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("stalled-disks", "freezes the disks at sites of many nodes", |cx| {

@@ -110,7 +110,7 @@ pub enum Alarm {
     LedgerViolation(String),
     /// The failover controller has granted tickets without an operator. There is one alarm per
     /// entry and new holder, so that a lost site with thousands of tickets does not cause a flood.
-    #[error("{} moved to {to} automatically (term {term})", format_ticket_list(tickets, *more))]
+    #[error("{} granted to {to} automatically (term {term})", format_ticket_list(tickets, *more))]
     TicketsMoved {
         /// At most `MAX_TICKETS_PER_ALARM` names.
         tickets: Vec<String>,

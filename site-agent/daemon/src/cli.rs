@@ -257,6 +257,9 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         }
     };
     Resolver::global().use_cache_file(config.data.join("addresses.json"));
+    if let Err(error) = tierce_sys::priority::lock_program_in_memory() {
+        tracing::info!("cannot lock the program in memory, so paging can delay it: {error}");
+    }
     // This thread passes each deadline on to the guard and the kernel.
     let priority = elevate_current_thread(Priority::MainLoop);
     let exit_action =

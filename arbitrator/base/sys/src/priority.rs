@@ -69,6 +69,30 @@ pub fn prefer_current_thread() {
     }
 }
 
+/// Loads the program and its libraries into memory and keeps them there. Otherwise a backup can
+/// evict their pages, and the next renewal waits for the busy disk.
+///
+/// # Errors
+///
+/// Fails if `/proc` is unreadable, or if `RLIMIT_MEMLOCK` is too low.
+pub fn lock_program_in_memory() -> std::io::Result<()> {
+    let maps = std::fs::read_to_string("/proc/self/maps")?;
+    for range in maps.lines().filter_map(parse_private_file_mapping) {
+        // SAFETY: `mlock` changes no contents, and rejects an address that is not mapped.
+        Errno::result(unsafe { libc::mlock(range.start as *const libc::c_void, range.len()) })?;
+    }
+    Ok(())
+}
+
+/// Parses a line of `/proc/PID/maps`: addresses, permissions, offset, device, inode and path.
+fn parse_private_file_mapping(line: &str) -> Option<std::ops::Range<usize>> {
+    let mut fields = line.split_whitespace();
+    let (start, end) = fields.next()?.split_once('-')?;
+    let (permissions, inode) = (fields.next()?, fields.nth(2)?);
+    let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+    (permissions.starts_with('r') && permissions.ends_with('p') && inode != "0").then_some(range)
+}
+
 /// Returns true if a function of this module has raised the priority of the calling thread.
 pub fn is_current_thread_preferred() -> bool {
     // SAFETY: the call takes no pointer, and 0 is the calling thread.
@@ -244,6 +268,19 @@ mod tests {
     fn is_realtime() -> bool {
         // SAFETY: the call takes only a number.
         unsafe { libc::sched_getscheduler(0) & !libc::SCHED_RESET_ON_FORK == libc::SCHED_RR }
+    }
+
+    #[test]
+    fn kernel_refuses_to_evict_locked_code() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        let page = (lock_program_in_memory as *const libc::c_void).map_addr(|at| at & !0xffff);
+        // SAFETY: the advice changes no contents.
+        let evict = || Errno::result(unsafe { libc::madvise(page.cast_mut(), 1, libc::MADV_COLD) });
+        assert_eq!(evict(), Ok(0));
+        lock_program_in_memory().unwrap();
+        assert_eq!(evict(), Err(Errno::EINVAL));
     }
 
     #[test]

@@ -124,6 +124,9 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
     })?;
     tierce_link::resolver::Resolver::global()
         .use_cache_file(settings.state_dir.join("addresses.json"));
+    if let Err(error) = tierce_sys::priority::lock_program_in_memory() {
+        tracing::info!("cannot lock the program in memory, so paging can delay it: {error}");
+    }
     let _priority = elevate_current_thread(Priority::MainLoop);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

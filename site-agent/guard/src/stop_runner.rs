@@ -169,6 +169,7 @@ fn fork_and_exec(
             // The child also calls `setpgid`, but the guard may need to kill the group before the
             // child has been scheduled.
             let _ = setpgid(child, child);
+            tierce_sys::priority::reduce_nice(child);
             Ok(child.as_raw())
         }
     }

@@ -61,10 +61,16 @@ pub fn allow_realtime_without_root() -> Result<(), Errno> {
 /// Gives the calling thread a larger share of the CPU under normal scheduling, if that is allowed.
 pub fn prefer_current_thread() {
     let _ = set_policy(gettid(), None);
-    // SAFETY: both calls take only numbers. On Linux, the ID 0 means the calling thread.
+    reduce_nice(gettid());
+}
+
+/// Lowers the nice value of `thread` to -10, if that is allowed. Does not allocate.
+pub fn reduce_nice(thread: Pid) {
+    let id = thread.as_raw().cast_unsigned();
+    // SAFETY: both calls take only numbers.
     unsafe {
-        if libc::getpriority(libc::PRIO_PROCESS, 0) > FALLBACK_NICE {
-            libc::setpriority(libc::PRIO_PROCESS, 0, FALLBACK_NICE);
+        if libc::getpriority(libc::PRIO_PROCESS, id) > FALLBACK_NICE {
+            libc::setpriority(libc::PRIO_PROCESS, id, FALLBACK_NICE);
         }
     }
 }

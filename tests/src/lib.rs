@@ -13,5 +13,6 @@ pub mod route53;
 pub mod scheduler_cases;
 pub mod scrape;
 pub mod skip;
+pub mod store_client;
 pub mod stores;
 pub mod wait;

@@ -15,7 +15,7 @@ needs) echo /usr/bin/pgrep ;;
 create) create ;;
 table)
 	echo "driver = \"$DATA.bin/demo-store\""
-	echo "params = { file = \"$DATA\", listen = \"$ADDRESS:7000\" }"
+	echo "params = { user = \"root\", file = \"$DATA\", listen = \"$ADDRESS:7000\" }"
 	echo "sites.$OTHER_SITE = \"$OTHER_ADDRESS:7000\""
 	;;
 boot | write) ;;

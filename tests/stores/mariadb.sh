@@ -19,7 +19,7 @@ await() {
 create() {
 	local id=2
 	[ "$SITE" != paris ] || id=1
-	cat "$DRIVERS/../../../deploy/files/usr/share/tierce/mariadb/90-tierce.cnf" - \
+	cat "$REPOSITORY/deploy/files/usr/share/tierce/mariadb/90-tierce.cnf" - \
 		>"$DATA.cnf" <<-END
 		server_id = $id
 		report_host = $SITE
@@ -89,6 +89,12 @@ server) server ;;
 stall) # stops a standby's applier, but not its receiver
 	setsid "$0" run 'flush local tables with read lock; do sleep(600)' </dev/null &>/dev/null &
 	until sql -e 'show processlist' | grep -q 'Waiting for backup lock'; do sleep 0.05; done
+	;;
+crowd) # runs a long UPDATE, and takes all connections, also the one for administrators
+	sql -e 'create table app.batch select 0 n; set global max_connections = 12'
+	setsid "$0" run 'update app.batch set n = 1 + sleep(600)' </dev/null &>/dev/null &
+	until sql -e 'show processlist' | grep -q 'update app.batch'; do sleep 0.05; done
+	while sql -e '' 2>/dev/null; do setsid "$0" run 'do sleep(600)' </dev/null &>/dev/null & done
 	;;
 keys) sql -e 'select id from app.t' ;;
 run) sql -e "$2" ;;

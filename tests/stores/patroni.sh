@@ -31,7 +31,8 @@ configure() {
 	cat <<-END
 		scope: orders-$SITE
 		name: $1
-		restapi: {listen: "0.0.0.0:800$3", connect_address: "${api:-127.0.0.1}:800$3"}
+		restapi: {listen: "0.0.0.0:800$3", connect_address: "${api:-127.0.0.1}:800$3",
+		  authentication: {username: admin, password: sesame}}
 		etcd3: {host: "$etcd"}
 		watchdog: {mode: "off"}
 		bootstrap:
@@ -61,7 +62,7 @@ configure() {
 }
 
 create() {
-	install "$DRIVERS/../../../deploy/files/usr/share/tierce/patroni/pre-promote" \
+	install "$REPOSITORY/deploy/files/usr/share/tierce/patroni/pre-promote" \
 		"$DATA.pre-promote"
 	configure "$name" "$DATA" 8 >"$DATA.yml"
 	[ "$SITE${EMPTY:-}" != paris ] || database "$DATA"
@@ -107,7 +108,7 @@ table() {
 }
 
 case $1 in
-needs) echo /usr/bin/{psql,pg_ctlcluster,patroni,etcd,curl,jq} ;;
+needs) echo /usr/bin/{psql,pg_ctlcluster,patroni,etcd,curl} ;;
 create | boot | store | table | database | member) "$@" ;;
 write | keys | run) exec "${0%/*}/postgresql.sh" "$@" ;;
 esac

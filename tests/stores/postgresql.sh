@@ -13,12 +13,16 @@
 # DATA is the data directory, which does not exist before `create`. Other files go to DATA.*.
 # SITE and ADDRESS are this site's, OTHER_SITE and OTHER_ADDRESS the other one's.
 # A further node of paris has EMPTY=1, and gets no database.
-# DRIVERS is the folder site-agent/data/drivers. The scripts find the repository from it.
+# REPOSITORY is the root of the source tree, and TIERCE_DRIVER is the program tierce-driver.
 # This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
 # of `params`). PAUSE is the time between the tries of a client that cannot write. SERVICE is an
 # IPv4 address that follows the ticket.
+# TIERCE_POSTGRESQL_BIN is a folder with the programs of another version.
 set -eu
 for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
+if [ -n "${TIERCE_POSTGRESQL_BIN:-}" ]; then
+	PATH=$TIERCE_POSTGRESQL_BIN:$PATH PARAMS+=", programs = \"$TIERCE_POSTGRESQL_BIN\""
+fi
 export PGHOST=@pg # an abstract socket belongs to its machine
 cd /
 

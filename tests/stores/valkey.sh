@@ -27,16 +27,29 @@ serve() {
 	return 1
 }
 
+# set_up IS-SOURCE PASSWORD-FILE: the driver's part of `tierce data setup`.
+set_up() {
+	"$TIERCE_DRIVER" setup "$product" >/dev/null <<-END
+		{"local_copy": "$SITE", "hosts": {}, "is_source": $1, "password": "00", "apply": true,
+		"params": {"password-file": "$2", "config-file": "$DATA.conf", "directory": "$DATA",
+		"user": "$user"}}
+	END
+}
+
 create() {
 	install -d -o $user -m 750 "$DATA"
-	echo sesame >"$DATA.password"
 	printf '%s\n' "dir $DATA" "logfile $DATA.log" "pidfile $DATA.pid" "appendonly $appendonly" \
 		"requirepass sesame" >"$DATA.conf"
+	chown $user "$DATA.conf"
 	if [ "$SITE" = paris ]; then
 		serve --loglevel warning
-		cli <<<$'set hello world\nshutdown' >/dev/null
+		cli set hello world >/dev/null
+		set_up true "$DATA.password"
+		chmod 644 "$DATA.password" # root does not read it, because anybody can write this folder
+	else
+		echo sesame >"$DATA.password"
+		echo "replicaof 127.0.0.1 0" >>"$DATA.conf"
 	fi
-	echo "replicaof 127.0.0.1 0" >>"$DATA.conf"
 }
 
 table() {
@@ -65,8 +78,14 @@ write() {
 
 case $1 in
 needs) echo "$programs/$product-server" "$programs/$product-cli" ;;
-create | table | write | serve) "$@" ;;
+create | table | write | serve | set_up) "$@" ;;
 boot) ;; # the agent starts the server
+crowd) # takes all connections
+	cli config set maxclients 12
+	while [ "$(cli ping 2>&1)" = PONG ]; do
+		setsid "$programs/$product-cli" blpop nothing 0 </dev/null &>/dev/null &
+	done
+	;;
 keys) cli keys '*' ;;
 run) cli <<<"$2" ;;
 esac

@@ -116,6 +116,7 @@ fn every_installed_program_aborts_on_panic() {
         "site-agent/cli",
         "tests/lab",
         "site-agent/guard",
+        "site-agent/data",
         "site-agent/fencing/kdump",
         "ras",
     ] {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_ticket::data::{Certainty, Loss, ReplicationState, Unit};
+use tierce_ticket::data::{Certainty, Loss, Maintenance, ReplicationState, StoreHealth, Unit};
 use tierce_ticket::ids::{CopyName, SessionId};
 
 use crate::states::CopyState;
@@ -14,6 +14,10 @@ pub struct CopyView {
     /// `SITE`, or `SITE.NODE` at a site with several nodes.
     pub site: String,
     pub state: CopyState,
+    pub health: StoreHealth,
+    pub maintenance: Maintenance,
+    /// The copy is receiving another copy's log.
+    pub streaming: bool,
     /// Applies to `lag`, `diverged_amount` and `loss`.
     pub unit: Unit,
     /// The distance to the primary, according to the last reports of both copies.

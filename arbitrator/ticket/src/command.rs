@@ -111,7 +111,7 @@ pub enum Command {
         name: TicketName,
     },
     /// Changes the ledger's record of the ticket's replicated data, such as a copy's report or
-    /// promotion (D1 to D8).
+    /// promotion (D1 to D9).
     Data {
         name: TicketName,
         op: Box<DataOp>,

@@ -290,7 +290,7 @@ pub enum Op {
     /// Evidence for other operations in the same entry. Has no effect by itself.
     Signed(Box<SignedStatement>),
     /// Changes the record of the ticket's replicated data, such as a copy's report or promotion (D1
-    /// to D8).
+    /// to D9).
     Data {
         ticket: TicketId,
         op: Box<DataOp>,

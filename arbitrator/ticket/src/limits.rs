@@ -111,6 +111,10 @@ pub const MAX_COPIES_PER_SITE: usize = 4;
 pub const MAX_COPIES_PER_TICKET: usize = MAX_VOTERS * MAX_COPIES_PER_SITE;
 /// PostgreSQL truncates the name of a standby to this length.
 pub const MAX_COPY_NAME_BYTES: usize = 63;
+/// How often a site repeats the position of an idle copy, or asks for one that it lacks (D9).
+pub const PROGRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// A position that a voter has not confirmed after this time goes into the ledger (D9).
+pub const PROGRESS_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(900);
 pub const MAX_SYSTEM_ID_BYTES: usize = 64;
 /// One `Op::Data` counts as this many operations in the limits above, because it takes that much
 /// more memory than other operations.

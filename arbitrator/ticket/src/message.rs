@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, CommandOutcome};
 use crate::configuration::{FoundingConfiguration, Role};
+use crate::data::ProgressMark;
 use crate::durable::StoreProgress;
 use crate::entry::FenceTarget;
 use crate::ids::{
-    ClusterId, ConfigIndex, Incarnation, MemberId, RenewalSeq, RequestId, SessionId, StoreId, Term,
-    TicketId,
+    ClusterId, ConfigIndex, CopyName, Incarnation, MemberId, RenewalSeq, RequestId, SessionId,
+    StoreId, Term, TicketId,
 };
 use crate::ledger::{LedgerMessage, Snapshot};
 use crate::limits;
@@ -87,6 +88,19 @@ pub enum Message {
     /// Repeated for as long as the sender's disk is stalled (S3). The ledger cannot carry this
     /// report, because it may be unable to commit.
     DiskStalled,
+    /// A site asks a voter to remember the position of one of its copies (D9). Without a mark, it
+    /// only asks what the voter remembers of any copy.
+    Progress {
+        ticket: TicketId,
+        copy: CopyName,
+        mark: Option<ProgressMark>,
+    },
+    /// What the voter remembers after a `Progress`.
+    RememberedProgress {
+        ticket: TicketId,
+        copy: CopyName,
+        mark: ProgressMark,
+    },
 }
 
 /// The handshake, which identifies the sender's role, store and configuration file.

@@ -205,6 +205,18 @@ bugs! {
     DivergedFollows = "diverged-follows" breaks "D7";
     /// A diverged copy is promoted without an operator.
     DivergedPromoted = "diverged-promoted" breaks "D8";
+    /// The old memory of a voter that was cut off verifies a copy.
+    StaleMarkCounts = "stale-mark-counts" breaks "D9";
+    /// A copy is not compared with the position that the voters remember.
+    MarkIgnored = "mark-ignored" breaks "D9";
+    /// A copy is trusted although no voter remembers its position.
+    ForgottenCopyTrusted = "forgotten-copy-trusted" breaks "D9";
+    /// A standby stays synchronous although two servers use its name.
+    DuplicateNameTrusted = "duplicate-name-trusted" breaks "O4";
+    /// Commits keep waiting for a name whose standby lacks what was acknowledged.
+    FalseAcknowledgementTrusted = "false-acknowledgement-trusted" breaks "O4";
+    /// A standby is promoted although it lacks what was acknowledged in its name.
+    AcknowledgementUnchecked = "acknowledgement-unchecked" breaks "O4";
     /// Answers do not name tickets that are being revoked by force.
     ForcedRevokeNotNamed = "forced-revoke-not-named" breaks "forced revoke";
     /// In a forced revoke, a voter fences the ticket without waiting for the promise time.

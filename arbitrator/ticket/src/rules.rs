@@ -573,6 +573,34 @@ pub(crate) fn d8_refuses_to_promote_diverged_copy() -> bool {
     !is_active(Bug::DivergedPromoted)
 }
 
+/// A voter that was cut off may remember an old position. The site begins a new epoch then, and
+/// only marks from that epoch on count.
+pub(crate) fn d9_is_current_epoch(mark: LogIndex, open: LogIndex) -> bool {
+    mark >= open || is_active(Bug::StaleMarkCounts)
+}
+
+/// A remembered position counts as if the ledger had it.
+pub(crate) fn d9_remembered_offset(offset: u64) -> u64 {
+    if is_active(Bug::MarkIgnored) { 0 } else { offset }
+}
+
+/// A copy whose last position nobody remembers is unverified.
+pub(crate) fn d9_may_close_epoch(is_remembered: bool) -> bool {
+    is_remembered || is_active(Bug::ForgottenCopyTrusted)
+}
+
+/// Two senders of one name show an impostor, and so does a standby that lacks what was acknowledged
+/// in its name.
+pub(crate) fn o4_is_name_suspect(is_duplicate: bool, lacks_acknowledged: bool) -> bool {
+    is_duplicate && !is_active(Bug::DuplicateNameTrusted)
+        || lacks_acknowledged && !is_active(Bug::FalseAcknowledgementTrusted)
+}
+
+/// At its promotion, a synchronous copy must have all that was acknowledged in its name.
+pub(crate) fn o4_required_offset(acknowledged: u64) -> u64 {
+    if is_active(Bug::AcknowledgementUnchecked) { 0 } else { acknowledged }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,8 +8,8 @@ use tierce_output::args::GlobalOptions;
 use tierce_output::lab::DemoArgs;
 
 use crate::{
-    alerts, cib, cluster, config, dns, doctor, drill, fence, nodes, pki, plan, report, route, sbd,
-    setup, sites, status, tickets, top, trace, web,
+    alerts, cib, cluster, config, data, dns, doctor, drill, fence, nodes, pki, plan, report, route,
+    sbd, setup, sites, status, tickets, top, trace, web,
 };
 
 /// Fails services over between sites, and lets only one site run each service at a time.
@@ -49,6 +49,9 @@ pub(crate) enum Command {
     Join(setup::JoinArgs),
     /// Lists the tickets, and grants, moves or revokes them.
     Tickets(tickets::TicketsArgs),
+    /// Sets a database up, and pauses, restarts or upgrades its copies.
+    #[command(subcommand)]
+    Data(data::DataCommand),
     /// Lists the sites and arbitrators, and admits, changes, evacuates or removes them.
     Sites(sites::SitesArgs),
     /// Lists the nodes of this site, and puts them on standby or fences them.

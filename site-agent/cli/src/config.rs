@@ -27,7 +27,7 @@ use crate::tickets::submit_change;
 /// The commands for agent.toml.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Checks agent.toml for mistakes, and shows the longest takeover time.
+    /// Checks agent.toml and its databases for mistakes, and shows the longest takeover time.
     Check(ConfigFileArgs),
     /// Prints agent.toml with its defaults filled in.
     ///
@@ -140,6 +140,16 @@ fn unusable_credentials_failure(path: &Path) -> Failure {
     )
 }
 
+fn unfit_database_failure(path: &Path) -> Failure {
+    Failure::new(
+        codes::INVALID_FILE,
+        "a database on this machine cannot follow its ticket as it is set up",
+        "it keeps running, but a failover, a move or a seed can fail",
+        Tierce::ConfigCheckFile(&path.display()),
+        remedy!("do what each finding says, then check again"),
+    )
+}
+
 fn plural_suffix(n: usize) -> &'static str {
     if n == 1 { "" } else { "s" }
 }
@@ -155,6 +165,9 @@ fn run_config_check(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
                 .then(|| unusable_credentials_failure(path));
             diagnostics.extend(check_overlap_protection(&config));
             let failure = failure.or_else(|| fail_on_protection_error(&diagnostics).err());
+            diagnostics.extend(tierce_agent::check_data_stores(&config));
+            let has_error = diagnostics.iter().any(|f| f.level == DiagnosticLevel::Error);
+            let failure = failure.or_else(|| has_error.then(|| unfit_database_failure(path)));
             diagnostics.sort_by_key(|f| f.level);
             (diagnostics, Some(config), failure)
         }

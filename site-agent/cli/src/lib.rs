@@ -17,6 +17,7 @@
 //! | `local`, `node` | the agent and the node process of this machine |
 //! | `setup` | `init`, `invite` and `join`: from empty machines to a cluster |
 //! | `status`, `doctor`, `tickets`, `sites` | requests to the agent |
+//! | `data` | the set-up of a database, and routine work on its copies |
 //! | `evacuate` | many moves in their order, with one plan and one report |
 //! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
 //! | `alerts` | the programs that are notified of changes |
@@ -53,6 +54,7 @@ mod compat;
 mod config;
 mod confirm;
 mod dashboard;
+mod data;
 mod dns;
 mod doctor;
 mod drill;
@@ -146,6 +148,7 @@ fn dispatch(ctx: &CliContext, command: Command, args: &[OsString]) -> Result<Exi
         Command::Invite(args) => setup::invite(ctx, &args),
         Command::Join(args) => setup::join(ctx, &args),
         Command::Tickets(args) => tickets::run(ctx, args),
+        Command::Data(command) => data::run(ctx, command),
         Command::Sites(args) => sites::run(ctx, args),
         Command::Nodes(args) => nodes::run(ctx, &args),
         Command::Fence(command) => fence::run(ctx, &command),

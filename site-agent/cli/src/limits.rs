@@ -42,3 +42,10 @@ pub(crate) const SBD_DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a check of agent.toml waits for the CIB of Pacemaker.
 pub(crate) const CIB_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The shortest interval at which `tierce data` looks at a copy.
+pub(crate) const COPY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `tierce data` waits for a copy that neither starts, is seeded, nor catches up.
+pub(crate) const COPY_STALL_TIMEOUT: Duration = Duration::from_mins(1);
+/// If the ledger lacks a change of a copy after this time, it waits for something else.
+pub(crate) const COPY_REPORT_TIMEOUT: Duration = Duration::from_secs(8);

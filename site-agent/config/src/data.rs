@@ -11,7 +11,10 @@ use tierce_ticket::limits::MAX_COPIES_PER_SITE;
 use tierce_ticket::timing::format_exact_duration;
 
 use crate::drivers::{BuiltinDriver, DataDriver, SyncCommitSupport};
-use crate::limits::{DATA_LOSS_TIME_MARGIN, DEFAULT_DEMOTE_TIMEOUT, MAX_DATA_LOSS_TIME};
+use crate::limits::{
+    DATA_LOSS_TIME_MARGIN, DEFAULT_DEMOTE_TIMEOUT, DEFAULT_STUCK_TIMEOUT, MAX_DATA_LOSS_TIME,
+    MIN_STUCK_TIMEOUT,
+};
 use crate::types::{Config, DataConfig, MemberConfig, TicketConfig};
 use crate::values::LossLimit;
 
@@ -70,6 +73,10 @@ impl DataConfig {
         self.stop_timeout.map_or(DEFAULT_DEMOTE_TIMEOUT, Duration::from)
     }
 
+    pub fn stuck_timeout(&self) -> Duration {
+        self.stuck_timeout.map_or(DEFAULT_STUCK_TIMEOUT, Duration::from)
+    }
+
     /// The unit of the driver's log offsets. The `unit` key applies only to custom drivers.
     fn offset_unit(&self) -> Unit {
         self.builtin_driver().map_or(self.unit.unwrap_or_default(), |driver| driver.offset_unit)
@@ -79,7 +86,7 @@ impl DataConfig {
     pub fn max_loss(&self) -> MaxLoss {
         match self.max_loss {
             LossLimit::Zero => MaxLoss::Log(self.offset_unit().amount(0)),
-            LossLimit::Amount(amount) => MaxLoss::Log(amount),
+            LossLimit::Enforced(amount) | LossLimit::Estimated(amount) => MaxLoss::Log(amount),
             LossLimit::Time(time) => MaxLoss::Time(time.0, self.offset_unit()),
         }
     }
@@ -113,6 +120,12 @@ impl DataConfig {
                 "the timeout is zero, so every demotion would fail",
                 "raise or remove it",
             );
+        }
+        if self.stuck_timeout.is_some() && self.builtin_driver().is_none() {
+            report_error("stuck-timeout", "your own driver judges its store's health", "remove it");
+        } else if self.stuck_timeout() < MIN_STUCK_TIMEOUT {
+            let hint = format!("write at least {}", format_exact_duration(MIN_STUCK_TIMEOUT));
+            report_error("stuck-timeout", "an ordinary write can take that long", &hint);
         }
         if ticket.has_freeze_policy() {
             let message =
@@ -209,7 +222,8 @@ impl DataConfig {
         let copies: usize = eligible_holder_sites(config, ticket)
             .map(|site| self.copies_at_site(config, &site.name).len())
             .sum();
-        let example = if self.offset_unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
+        let example =
+            if self.offset_unit() == Unit::Bytes { "about 16MiB" } else { "about 1000tx" };
         let min_time = config.timing().promise + DATA_LOSS_TIME_MARGIN;
         match self.max_loss() {
             loss if loss.unit() != self.offset_unit() => {
@@ -218,8 +232,15 @@ impl DataConfig {
                 report_error(
                     "max-loss",
                     &message,
-                    &format!("write \"{example}\", \"1m\" or \"0\""),
+                    &format!("write \"{example}\", \"about 1m\" or \"0\""),
                 );
+            }
+            MaxLoss::Log(amount)
+                if matches!(self.max_loss, LossLimit::Enforced(_))
+                    && self.builtin_driver().is_some() =>
+            {
+                let message = "this store cannot enforce a limit, so a burst of writes exceeds it";
+                report_error("max-loss", message, &format!("write \"about {amount:#}\""));
             }
             MaxLoss::Time(time, _) if time < min_time => {
                 let message =
@@ -340,14 +361,16 @@ mod tests {
         let postgresql = "driver = 'postgresql', params.directory = '/pg'";
         for (driver, limit, expected) in [
             (postgresql, "0", Ok("nothing")),
-            (postgresql, "16MiB", Ok("16MiB")),
-            (postgresql, "5s", Ok("of writes")),
+            (postgresql, "about 16MiB", Ok("16MiB")),
+            (postgresql, "16MiB", Err("cannot enforce")),
+            (postgresql, "30s", Err("no store enforces")),
+            (postgresql, "about 5s", Ok("of writes")),
             (custom_driver, "12tx", Ok("12 transactions")),
             (postgresql, "12tx", Err("counts bytes, not transactions")),
             (custom_driver, "1MiB", Err("counts transactions, not bytes")),
-            (postgresql, "4s", Err("write at least 5")),
-            (postgresql, "0s", Err("write at least 5")),
-            (postgresql, "2h", Err("too long")),
+            (postgresql, "about 4s", Err("write at least 5")),
+            (postgresql, "about 0s", Err("write at least 5")),
+            (postgresql, "about 2h", Err("too long")),
             (postgresql, "16MB", Err("neither an amount nor a time")),
             ("driver = 'postgresql'", "0", Err("`directory` must be an absolute path")),
             ("driver = 'mariadb', params.directory = '/m', when-alone = 'wait'", "0", Err("ever")),

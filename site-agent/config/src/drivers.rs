@@ -1,4 +1,4 @@
-//! The data drivers that are built into the agent. docs/data-drivers.md has their contract.
+//! The data drivers that `tierce-driver` contains. docs/data-drivers.md has their contract.
 
 use std::fmt;
 
@@ -63,12 +63,10 @@ pub(crate) enum SyncCommitSupport {
     MultipleStandbys,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct BuiltinDriver {
     /// The values of `driver` that select this driver.
     pub(crate) aliases: &'static [&'static str],
-    /// The driver's Bash source code, including the libraries that it uses.
-    pub script_source: &'static str,
     pub(crate) offset_unit: Unit,
     /// Determines whether the driver can honour `max-loss = "0"`.
     pub(crate) sync_commit_support: SyncCommitSupport,
@@ -81,62 +79,57 @@ pub struct BuiltinDriver {
     pub(crate) optional_params: &'static [&'static str],
 }
 
-impl fmt::Debug for BuiltinDriver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `script_source` is left out, because it would flood a log.
-        f.debug_struct("BuiltinDriver").field("names", &self.aliases).finish_non_exhaustive()
-    }
-}
-
-/// Concatenates `lib/common.sh` and the given files into one script.
-macro_rules! script {
-    ($($name:literal),+) => {
-        concat!(
-            include_str!("../../data/drivers/lib/common.sh"),
-            $(include_str!(concat!("../../data/drivers/", $name, ".sh"))),+
-        )
-    };
-}
-
 static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
     BuiltinDriver {
         aliases: &["postgresql"],
-        script_source: script!("lib/postgres", "postgresql"),
         offset_unit: Unit::Bytes,
         sync_commit_support: SyncCommitSupport::MultipleStandbys,
         supports_snapshot: true,
         cascades_replication: false,
         required_path_params: &[("directory", "/var/lib/postgresql/15/main")],
-        optional_params: &["user", "log", "config-file", "programs", "wal-keep-size"],
+        optional_params: &[
+            "user",
+            "log",
+            "config-file",
+            "programs",
+            "unit",
+            "wal-keep-size",
+            "slot-keep-size",
+        ],
     },
     BuiltinDriver {
         aliases: &["patroni"],
-        script_source: script!("lib/postgres", "patroni"),
         offset_unit: Unit::Bytes,
         sync_commit_support: SyncCommitSupport::MultipleStandbys,
         supports_snapshot: false,
         cascades_replication: true,
         required_path_params: &[("directory", "/var/lib/postgresql/15/main")],
-        optional_params: &["config-file", "url", "curl-config", "user", "programs"],
+        optional_params: &["config-file", "url", "user", "programs"],
     },
     BuiltinDriver {
         aliases: &["mariadb"],
-        script_source: script!("mariadb"),
         offset_unit: Unit::Transactions,
         sync_commit_support: SyncCommitSupport::SingleStandby,
         supports_snapshot: true,
         cascades_replication: false,
         required_path_params: &[("directory", "/var/lib/mysql")],
-        optional_params: &["socket", "credentials", "config-file", "master-options", "user", "log"],
+        optional_params: &[
+            "socket",
+            "credentials",
+            "config-file",
+            "master-options",
+            "unit",
+            "user",
+            "log",
+        ],
     },
     BuiltinDriver {
         aliases: &["valkey", "redis"],
-        script_source: script!("valkey"),
         offset_unit: Unit::Bytes,
         sync_commit_support: SyncCommitSupport::Unsupported,
         supports_snapshot: true,
         cascades_replication: false,
         required_path_params: &[("password-file", "/etc/tierce/redis.password")],
-        optional_params: &["directory", "config-file", "port", "user", "programs"],
+        optional_params: &["directory", "config-file", "port", "unit", "user", "programs"],
     },
 ];

@@ -17,3 +17,5 @@ pub const MAX_DATA_LOSS_TIME: Duration = Duration::from_hours(1);
 /// How long the planned demotion of a primary database may take, unless `[ticket.data]` sets
 /// `stop-timeout`. Clients may be unable to write during the demotion.
 pub(crate) const DEFAULT_DEMOTE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const DEFAULT_STUCK_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const MIN_STUCK_TIMEOUT: Duration = Duration::from_secs(1);

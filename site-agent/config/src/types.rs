@@ -284,8 +284,9 @@ pub struct DataConfig {
     /// "postgresql", "patroni", "mariadb", "valkey", "redis", or your own driver's absolute path.
     pub driver: DataDriver,
     /// What a failover may lose without an operator: an amount in the driver's unit, such as
-    /// "16MiB" or "1000tx", or a time, such as "30s". With "0", commits wait for the standbys. It
-    /// must be the same at all sites.
+    /// "about 16MiB" or "about 1000tx", or a time, such as "about 30s". Only a store that enforces
+    /// an amount may omit "about". With "0", commits wait for the standbys. It must be
+    /// the same at all sites.
     pub max_loss: LossLimit,
     /// What the offsets of your own driver count: "bytes" (default) or "transactions".
     pub unit: Option<Unit>,
@@ -301,7 +302,10 @@ pub struct DataConfig {
     pub start_timeout: Option<Span>,
     /// How long a planned demotion may take while the site renews its lease. Default: 20s.
     pub stop_timeout: Option<Span>,
-    /// The parameters of the driver.
+    /// How long a small write to the store's storage may hang before the ticket moves. Only the
+    /// shipped drivers take this key. Default: 20s.
+    pub stuck_timeout: Option<Span>,
+    /// The parameters of the driver. `user` names its Unix user.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
     /// For each other site, how the driver reaches its copy. PostgreSQL takes a connection string.

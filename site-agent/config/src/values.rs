@@ -68,42 +68,50 @@ tierce_ticket::keywords! {
 pub enum LossLimit {
     /// No write may be lost. Written as "0", without a unit.
     Zero,
-    /// An amount of the store's log, such as "16MiB".
-    Amount(LogAmount),
-    /// The writes of this much time may be lost, such as "30s".
+    /// An amount of the store's log at which the store makes commits wait, such as "16MiB".
+    Enforced(LogAmount),
+    /// An amount that a burst of writes can exceed, such as "about 16MiB" (O7).
+    Estimated(LogAmount),
+    /// The writes of this much time, such as "about 30s". No store enforces a time.
     Time(Span),
 }
 
+const ESTIMATE_PREFIX: &str = "about ";
+
 impl Serialize for LossLimit {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match *self {
-            Self::Zero => serializer.serialize_str("0"),
-            Self::Amount(amount) => {
-                // The short form, such as "16MiB", rounds up and could raise the limit. So it is
-                // used only if it is exact.
-                let short = format!("{amount:#}");
-                let is_exact = short.parse::<LogAmount>().is_ok_and(|parsed| parsed == amount);
-                serializer.serialize_str(&if is_exact {
-                    short
-                } else {
-                    format!("{}B", amount.count)
-                })
-            }
-            Self::Time(time) => time.serialize(serializer),
-        }
+        // The short form, such as "16MiB", rounds up and could raise the limit.
+        let format_exact = |amount: LogAmount| {
+            let short = format!("{amount:#}");
+            if short.parse() == Ok(amount) { short } else { format!("{}B", amount.count) }
+        };
+        serializer.serialize_str(&match *self {
+            Self::Zero => "0".to_owned(),
+            Self::Enforced(amount) => format_exact(amount),
+            Self::Estimated(amount) => format!("{ESTIMATE_PREFIX}{}", format_exact(amount)),
+            Self::Time(time) => format!("{ESTIMATE_PREFIX}{time}"),
+        })
     }
 }
 
 impl<'de> Deserialize<'de> for LossLimit {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        if text == "0" {
-            return Ok(Self::Zero);
+        let estimate = text.strip_prefix(ESTIMATE_PREFIX);
+        let value = estimate.unwrap_or(&text);
+        match (value.parse::<LogAmount>(), value.parse::<Span>()) {
+            _ if text == "0" => Ok(Self::Zero),
+            (Ok(LogAmount { count: 0, .. }), _) => Ok(Self::Zero),
+            (Ok(amount), _) if estimate.is_some() => Ok(Self::Estimated(amount)),
+            (Ok(amount), _) => Ok(Self::Enforced(amount)),
+            (_, Ok(time)) if estimate.is_some() => Ok(Self::Time(time)),
+            (_, Ok(_)) => Err(format!("no store enforces a time; write \"about {text}\" or \"0\"")),
+            _ => {
+                let examples = r#""about 16MiB", "about 1000tx", "about 1m" or "0""#;
+                Err(format!("`{text}` is neither an amount nor a time; write {examples}"))
+            }
         }
-        text.parse().map(Self::Amount).or_else(|_| text.parse().map(Self::Time)).map_err(|_| {
-            let examples = r#""16MiB", "1000tx", "1m" or "0""#;
-            D::Error::custom(format!("`{text}` is neither an amount nor a time; write {examples}"))
-        })
+        .map_err(D::Error::custom)
     }
 }
 
@@ -183,7 +191,7 @@ mod tests {
 
     #[test]
     fn loss_limit_and_guard_mode_round_trip() {
-        for text in ["0", "16MiB", "16777217B", "12tx", "30s"] {
+        for text in ["0", "16MiB", "16777217B", "12tx", "about 30s"] {
             let limit = LossLimit::deserialize(Value::from(text)).unwrap();
             assert_eq!(Value::try_from(limit).unwrap().as_str(), Some(text));
         }

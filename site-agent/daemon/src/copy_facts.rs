@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use tierce_api::control::CopyFacts;
+use tierce_ticket::data::{DataOp, Maintenance, ReplicationState};
+use tierce_ticket::entry::{EntryPayload, Op};
 use tierce_ticket::holder::Holder;
+use tierce_ticket::ids::{LogIndex, TicketId};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::Ownership;
+use tierce_ticket::time::ClockReadings;
 
 use crate::shared::AgentContext;
 
@@ -15,20 +19,47 @@ pub(crate) async fn read_copy_facts(
     shared: &AgentContext,
     tickets: Vec<String>,
 ) -> BTreeMap<String, CopyFacts> {
-    let read = shared.member.inspect(move |m, _| {
+    let read = shared.member.inspect(move |m, now| {
         tickets
             .into_iter()
-            .filter_map(|name| copy_facts_for_ticket(m, &name).map(|f| (name, f)))
+            .filter_map(|name| copy_facts_for_ticket(m, now, &name).map(|f| (name, f)))
             .collect()
     });
     read.await.unwrap_or_default()
 }
 
-fn copy_facts_for_ticket(member: &Member, name: &str) -> Option<CopyFacts> {
+/// After its start, a member applies its newest entries once a leader has confirmed them. Until
+/// then, the agent must neither start a paused server nor repeat a restart.
+fn replay_maintenance(member: &Member, id: TicketId, data: &mut ReplicationState) {
+    let (Some(ledger), Some(registry)) = (member.ledger(), member.registry()) else { return };
+    let first = LogIndex(registry.last_applied().0 + 1);
+    for entry in ledger.entries_between(first, member.last_index_at_start()) {
+        let EntryPayload::Batch(ops) = &entry.payload else { continue };
+        for op in ops {
+            let Op::Data { ticket, op } = op else { continue };
+            let (copy, state) = match &**op {
+                _ if *ticket != id => continue,
+                DataOp::Maintain { copy, state } if *state != Maintenance::Restarting => {
+                    (copy, *state)
+                }
+                DataOp::Restarted { copy, .. } if !data.is_paused(copy) => {
+                    (copy, Maintenance::Managed)
+                }
+                _ => continue,
+            };
+            data.copies.entry(copy.clone()).or_default().maintenance = state;
+        }
+    }
+}
+
+fn copy_facts_for_ticket(member: &Member, now: ClockReadings, name: &str) -> Option<CopyFacts> {
     let registry = member.registry()?;
     let ticket = registry.ticket_by_name(&name.parse().ok()?)?;
-    let (data, sites) =
-        (ticket.data.as_deref()?, ticket.sites_needing_copy(&registry.voting_site_names()));
+    let (mut data, sites) = (
+        member.replication_state(now, ticket)?,
+        ticket.sites_needing_copy(&registry.voting_site_names()),
+    );
+    replay_maintenance(member, ticket.id, &mut data);
     let alive = data
         .copies_at_sites(sites.iter().filter(|site| registry.newest_open_session(site).is_some()));
     let has_position: Vec<bool> =
@@ -40,19 +71,22 @@ fn copy_facts_for_ticket(member: &Member, name: &str) -> Option<CopyFacts> {
         is_moving,
         &alive,
         has_position,
+        data.copies.values().map(|copy| copy.maintenance).collect::<Vec<_>>(),
         data.latest_fork(),
         data.primary_demoted,
+        &data.preparing_move_to,
+        &data.disputes,
         member.leader(),
     )
         .hash(&mut hasher);
     Some(CopyFacts {
         applied_index: registry.last_applied().0,
-        data: data.clone(),
         session: member.holder().and_then(Holder::session).unwrap_or_default(),
         copies: data.copies_at_sites(&sites),
         live_copies: alive,
         is_moving,
         lease: registry.configuration().timing.promise,
         state_hash: hasher.finish(),
+        data,
     })
 }

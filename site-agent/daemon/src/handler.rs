@@ -1,7 +1,7 @@
 //! Runs readiness handlers and data drivers. These are third-party programs, which may hang or
 //! flood their output.
 //!
-//! Each program gets its own process group, no input and a clean environment. When its timeout
+//! Each program gets its own process group and a clean environment. When its timeout
 //! expires or the caller stops waiting, the whole process group is killed.
 
 use std::collections::BTreeMap;
@@ -103,8 +103,17 @@ pub(crate) async fn run_program(
     env: &BTreeMap<String, String>,
 ) -> Result<String, ProgramError> {
     command.args(arguments).env_clear().envs(env);
+    run_with_input(command, &[]).await
+}
+
+/// Like `run_program`, for a command that has its arguments and its environment.
+pub(crate) async fn run_with_input(
+    mut command: Command,
+    stdin: &[u8],
+) -> Result<String, ProgramError> {
     let head = CaptureLimit::Head(MAX_HANDLER_OUTPUT_BYTES);
     let runner = ProgramRunner {
+        stdin,
         stdout_limit: head,
         stderr_limit: head,
         ..ProgramRunner::new(Duration::MAX)

@@ -26,6 +26,8 @@ pub(crate) enum HandoverCause {
     StopFailed,
     #[error("the disk is stalled")]
     DiskStalled,
+    #[error("its database is stuck")]
+    StoreStuck,
 }
 
 /// A site's suitability for a ticket, according to its reports. The best sorts first.
@@ -90,7 +92,8 @@ pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
         (HandoverCause::Unreachable | HandoverCause::DiskStalled, SiteFitness::FailedBefore)
         | (HandoverCause::StopFailed, _)
         | (_, SiteFitness::Unfit) => HandoverDecision::Stay,
-        (HandoverCause::DiskStalled, _) | (_, SiteFitness::FailedBefore)
+        (HandoverCause::DiskStalled | HandoverCause::StoreStuck, _)
+        | (_, SiteFitness::FailedBefore)
             if inputs.is_backing_off =>
         {
             HandoverDecision::Stay

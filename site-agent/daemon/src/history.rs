@@ -19,7 +19,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use tierce_api::control::{DecisionView, HolderChange};
 use tierce_history::{HistoryIndex, IndexError};
-use tierce_ticket::data::{ANY_LOSS, DataEvent};
+use tierce_ticket::data::{ANY_LOSS, DataEvent, Maintenance};
 use tierce_ticket::headroom::Lapse;
 use tierce_ticket::ids::{LogIndex, MemberName};
 use tierce_ticket::registry::{Registry, RegistryEvent, TicketChange};
@@ -433,6 +433,16 @@ fn describe_data_event(event: &DataEvent) -> Option<String> {
         DataEvent::Diverged { copy, extra_writes: None } => {
             format!("the copy at {copy} has diverged")
         }
+        DataEvent::MaintenanceChanged { copy, state } => match state {
+            Maintenance::Managed => format!("the copy at {copy} is back in service"),
+            Maintenance::Paused => format!("an operator pauses the copy at {copy}"),
+            Maintenance::Restarting => format!("an operator restarts the copy at {copy}"),
+            Maintenance::RestartFailed => format!("the restart of the copy at {copy} has failed"),
+        },
+        DataEvent::NameDisputed { copy } => {
+            format!("another server may use the name of the standby at {copy}")
+        }
+        DataEvent::Stuck { copy } => format!("the storage of the copy at {copy} is stuck"),
         DataEvent::Rejoined { copy, note } => format!("the copy at {copy} was {note}"),
         DataEvent::Promoted { fork, loss } => {
             let loss = loss.map_or("an unknown amount".to_owned(), |loss| loss.to_string());

@@ -155,6 +155,8 @@ pub const MIN_CEILING_HEADROOM_BYTES: u64 = 64 * 1024;
 pub const MIN_CEILING_HEADROOM_TRANSACTIONS: u64 = 100;
 /// A planned move is cancelled if the successor's copy has not caught up within this time (D4).
 pub const SUCCESSOR_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a primary may prepare a move while clients still write (O5).
+pub const MOVE_PREPARATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the
 /// last writes. Must be less than `SHUTDOWN_RELEASE_GRACE`.
 pub const LAST_WRITES_REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -181,6 +183,8 @@ pub const UNKNOWN_STORE_LEADER_GRACE: Duration = Duration::from_secs(15);
 /// A demotion on a node waits this long for a start of the store that is in progress.
 pub const DEMOTE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 pub const MAX_COPY_REJOIN_RETRY_DELAY: Duration = Duration::from_secs(30);
+pub const STORE_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
+pub const STORE_RECONCILE_TIMEOUT: Duration = Duration::from_mins(10);
 pub const LONG_DRIVER_ACTION_TIMEOUT: Duration = Duration::from_hours(72);
 
 /// Output beyond this size is discarded.
@@ -194,3 +198,6 @@ pub const DEFAULT_MAX_DISK_STALL: Duration = Duration::from_secs(30);
 /// How long the main loop waits for a write to the data directory. It is within the blip budget of
 /// every profile.
 pub const BACKGROUND_WRITE_WAIT: Duration = Duration::from_millis(50);
+
+/// The time for a standby's clean shutdown and its start, when an operator restarts it.
+pub(crate) const STANDBY_RESTART_TIMEOUT: Duration = Duration::from_mins(10);

@@ -15,7 +15,7 @@ use tierce_api::control::{CopyState, Health, ResourceState, TicketState, TicketV
 use tierce_metrics::http::{self, HttpResponse, Request};
 use tierce_metrics::{CONTENT_TYPE, MetricsPage, agent as agent_metrics};
 use tierce_sys::clock::unix_time;
-use tierce_ticket::data::Unit;
+use tierce_ticket::data::{StoreHealth, Unit};
 use tierce_ticket::headroom::DelayCause;
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Ticket};
@@ -276,6 +276,12 @@ fn add_ticket_metrics(
             &[name, &copy.site],
             CopyState::WORDS,
             copy.state.word(),
+        );
+        page.add_state_set(
+            &agent_metrics::COPY_HEALTH,
+            &[name, &copy.site],
+            StoreHealth::WORDS,
+            copy.health.word(),
         );
         if let Some(loss) = copy.loss {
             let metric = match copy.unit {

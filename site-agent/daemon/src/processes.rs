@@ -8,13 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use tierce_config::Config;
+pub(crate) use tierce_driver_protocol::SCAN_EXEMPTION_ENV_VAR;
 use tierce_executor::Settings;
 pub(crate) use tierce_executor::tag::ScannedProcess;
 use tierce_executor::tag::{self, TicketProcessTag, list_pids};
-
-/// A process with this environment variable is not counted as running under a ticket. Handlers have
-/// the variable, and so do data stores that run in a cgroup.
-pub(crate) const SCAN_EXEMPTION_ENV_VAR: &str = "TIERCE_HANDLER";
 
 /// Identifies the agent that owns a process. The tenant is needed because several clusters, such as
 /// a lab, may share a machine and use the same site and ticket names.

@@ -37,6 +37,7 @@ const DIAGNOSTIC_COMMANDS: &[(&str, &[&str])] = &[
             "info",
             "COREDUMP_COMM=tierce-agent",
             "COREDUMP_COMM=tierce-guard",
+            "COREDUMP_COMM=tierce-driver",
             "COREDUMP_COMM=tierce-site-nod",
         ],
     ),

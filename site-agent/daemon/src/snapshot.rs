@@ -75,7 +75,7 @@ impl MemberSnapshot {
     /// Runs on the member's task, and clones the whole registry.
     pub(crate) fn capture(member: &Member, now: ClockReadings, scope: &EligibilityScope) -> Self {
         Self {
-            registry: member.registry().cloned(),
+            registry: member.registry_with_progress(),
             eligibility: evaluate_eligibility(member, now, scope),
             ..Self::capture_without_tickets(member, now)
         }

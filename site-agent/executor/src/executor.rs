@@ -32,6 +32,7 @@ use crate::metadata::AgentMetadata;
 use crate::orphan::{OrphanedAction, RunningActionMarker};
 use crate::outcome::{Outcome, Status};
 use crate::pending_stop::PendingStopMarker;
+use crate::primary_stamp::PrimaryStamp;
 use crate::process;
 use crate::record::{ResourceRecord, ResourceRecordStore, UnreadableRecord};
 use crate::settings::Settings;
@@ -401,6 +402,12 @@ impl Executor {
     ) -> Outcome {
         let settings = &self.0.settings;
         let timeout = context.timeout.unwrap_or_else(|| spec.timeout_for(action));
+        if action == Action::Monitor
+            && !context.is_probe
+            && PrimaryStamp::for_resource(settings, spec).is_some_and(|stamp| stamp.is_valid())
+        {
+            return Outcome::with_reason(Status::Ok, "");
+        }
         let Some(unit) = settings.agent_unit_name(&spec.agent) else {
             return run_script(settings, spec, action, context, timeout, interrupted).await;
         };

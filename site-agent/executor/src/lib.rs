@@ -30,6 +30,7 @@ pub mod containment;
 pub mod emergency;
 pub mod inventory;
 pub mod limits;
+pub mod primary_stamp;
 pub mod protection;
 pub mod tag;
 

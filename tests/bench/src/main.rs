@@ -46,7 +46,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum BenchCommand {
-    /// Compare PostgreSQL downtime with a stretched Patroni cluster, and inject random faults.
+    /// Compare PostgreSQL downtime with Patroni and pg_auto_failover, and inject random faults.
     Data(data::Options),
     /// Compare takeovers, planned moves, overlap and scalability with booth.
     Failover(FailoverOptions),

@@ -14,6 +14,8 @@ use crate::sandbox::ScenarioPaths;
 /// In a page's commands, this word is replaced by the invitation that an earlier block has printed
 /// for the target machine.
 const INVITATION_PLACEHOLDER: &str = "INVITATION";
+/// This option gets the token that `tierce data setup` has printed last.
+const TOKEN_PLACEHOLDER: &str = "--join TOKEN";
 
 /// Dropping the testbed saves the machines' journals. It does not stop the machines, which run
 /// until the sandbox exits.
@@ -55,6 +57,10 @@ impl Testbed {
                 let invitation = find_invitation(&earlier_output, target);
                 commands =
                     commands.replace(INVITATION_PLACEHOLDER, invitation.context("no invitation")?);
+            }
+            if let Some((_, rest)) = earlier_output.rsplit_once(" --join ") {
+                let token = rest.split_whitespace().next().unwrap_or_default();
+                commands = commands.replace(TOKEN_PLACEHOLDER, &format!("--join {token}"));
             }
             if block.needs_reader_script {
                 commands = fs::read_to_string(script_path("reader.sh"))? + &commands;

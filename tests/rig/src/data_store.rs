@@ -13,7 +13,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::builder::TicketBuilder;
-use crate::disk::Disk;
+use crate::disk::{Disk, IMAGE_SIZE_MIB};
 use crate::error::{Result, RigError};
 use crate::files::{create_temp_dir, log_tail};
 use crate::net::VirtualNetwork;
@@ -30,12 +30,18 @@ pub const ROME: usize = 1;
 pub struct StoreScript {
     path: PathBuf,
     env: Vec<(&'static str, String)>,
+    /// The size of each store's disk, in a cluster with private disks.
+    pub disk_size_mib: u64,
 }
 
 impl StoreScript {
     /// The script `tests/stores/NAME.sh` of the repository at `root`.
     pub fn new(root: &Path, name: &str) -> Self {
-        Self { path: root.join(format!("tests/stores/{name}.sh")), env: Vec::new() }
+        Self {
+            path: root.join(format!("tests/stores/{name}.sh")),
+            env: Vec::new(),
+            disk_size_mib: IMAGE_SIZE_MIB,
+        }
     }
 
     #[must_use]
@@ -98,7 +104,7 @@ impl ReplicatedSites {
         // Mount the disks first, because a machine inherits the mounts that exist when it boots.
         let disk = |site: usize| {
             let mount_point = dir.path().join(format!("{}.disk", MEMBER_NAMES[site]));
-            let disk = Disk::new(&mount_point)?;
+            let disk = Disk::with_size(&mount_point, store.disk_size_mib)?;
             let result = fs::set_permissions(mount_point, Permissions::from_mode(0o777));
             result.map(|()| disk).map_err(RigError::io("making a store's disk writable"))
         };
@@ -151,7 +157,9 @@ impl ReplicatedSites {
     fn command_with_env(&self, site: usize, program: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(program);
         command.args(args).env("DATA", self.data_dir(site)).envs(self.script.env.clone());
-        command.env("DRIVERS", self.script.path.with_file_name("../../site-agent/data/drivers"));
+        command.env("REPOSITORY", self.script.path.with_file_name("../.."));
+        let driver = crate::programs::Programs::locate().and_then(|p| p.path("tierce-driver"));
+        command.envs(driver.map(|path| ("TIERCE_DRIVER", path)));
         for (prefix, site) in [("", site), ("OTHER_", other_site(site))] {
             command.env(format!("{prefix}SITE"), MEMBER_NAMES[site]);
             command.env(format!("{prefix}ADDRESS"), VirtualNetwork::address(site).to_string());
@@ -190,7 +198,7 @@ impl ReplicatedSites {
         Ok(())
     }
 
-    fn boot_store(&mut self, site: usize) -> Result<()> {
+    pub fn boot_store(&mut self, site: usize) -> Result<()> {
         self.spawn_script_action(site, "boot", "boot.log")
     }
 

@@ -18,7 +18,7 @@ use crate::error::{Result, RigError};
 /// On a busy host, a killed process may take this long to close its files.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The image is sparse, so unused space costs nothing.
-const IMAGE_SIZE_MIB: u64 = 384;
+pub(crate) const IMAGE_SIZE_MIB: u64 = 384;
 const FILLER_FILE_NAME: &str = "filler";
 /// `fill` writes chunks of each size in turn until one no longer fits. The last size is 4 KiB, so
 /// less than that stays free.
@@ -47,6 +47,10 @@ pub struct Disk {
 impl Disk {
     /// Creates `mount_point`, and mounts an empty file system from an image file next to it.
     pub fn new(mount_point: &Path) -> Result<Self> {
+        Self::with_size(mount_point, IMAGE_SIZE_MIB)
+    }
+
+    pub(crate) fn with_size(mount_point: &Path, size_mib: u64) -> Result<Self> {
         let context = || RigError::io(format!("creating a disk at {}", mount_point.display()));
         // Append the suffix instead of calling `with_extension`, which would truncate a machine
         // name that contains dots.
@@ -54,10 +58,7 @@ impl Disk {
             image: format!("{}.image", mount_point.display()).into(),
             mount_point: mount_point.to_owned(),
         };
-        File::create(&disk.image)
-            .map_err(context())?
-            .set_len(IMAGE_SIZE_MIB << 20)
-            .map_err(context())?;
+        File::create(&disk.image).map_err(context())?.set_len(size_mib << 20).map_err(context())?;
         fs::create_dir_all(mount_point).map_err(context())?;
         run_requiring_success(
             Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk.image),

@@ -10,7 +10,8 @@ use crate::error::{Result, RigError};
 const PROGRAM_DIR_ENV: &str = "TIERCE_RIG_PROGRAMS";
 
 /// The programs that an upgrade of a member replaces.
-pub(crate) const MEMBER_PROGRAMS: [&str; 3] = ["tierce-agent", "tierce-guard", "tierce-arbitrator"];
+pub(crate) const MEMBER_PROGRAMS: [&str; 4] =
+    ["tierce-agent", "tierce-guard", "tierce-driver", "tierce-arbitrator"];
 
 /// A directory with built executables of this workspace.
 #[derive(Clone, Debug)]

@@ -263,7 +263,7 @@ fn disk_remount_waits_for_open_file_to_close() {
 }
 
 pub(crate) fn ensure_programs_built() {
-    for name in ["tierce", "tierce-agent", "tierce-guard", "tierce-arbitrator"] {
+    for name in ["tierce", "tierce-agent", "tierce-guard", "tierce-driver", "tierce-arbitrator"] {
         Programs::build_if_missing(name).unwrap();
     }
 }

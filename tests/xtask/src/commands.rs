@@ -88,7 +88,7 @@ const COMMANDS: &[Part] = &[
 ];
 
 const BENCHMARKS: [(&str, &str); 9] = [
-    ("data", "PostgreSQL versus a stretched Patroni, then random faults (half an hour)"),
+    ("data", "PostgreSQL versus Patroni and pg_auto_failover, then faults (over an hour)"),
     ("failover", "takeover, planned move, cost of tickets and tenants, versus booth"),
     ("holes", "twelve ways in which booth has two holders at once, tried on both"),
     ("membership", "a site's ring versus corosync: deaths, cuts, messages (ten minutes)"),

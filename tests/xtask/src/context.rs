@@ -28,6 +28,8 @@ pub(crate) struct RunSettings {
     pub(crate) long_run_seed: u32,
     /// The number of repetitions, if it differs from the default of a piece of `tests/run long`.
     pub(crate) long_run_count: Option<u32>,
+    pub(crate) soak_minutes: Option<u32>,
+    pub(crate) soak_size_mib: Option<u32>,
     pub(crate) interrupt_flag: InterruptFlag,
 }
 

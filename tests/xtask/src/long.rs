@@ -5,7 +5,7 @@
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -14,9 +14,9 @@ use crate::context::{Lane, PartContext, RunSettings};
 use crate::parts::{
     self, MACHINE_TEST_PREREQUISITES, PROGRAM_PREREQUISITES, RUST_TEST_PREREQUISITES,
 };
-use crate::process::{parse_command, stdout_if_success};
+use crate::process::{is_installed, parse_command, stdout_if_success};
 use crate::runner::{self, Part, PartAction, PartRunner};
-use crate::setup::{BUILD_DEB, BUILD_PROGRAMS, INSTALL_PACKAGES};
+use crate::setup::{BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES};
 use crate::{commands, nextest};
 
 #[derive(Debug, clap::Args)]
@@ -30,6 +30,12 @@ pub(crate) struct LongRunOptions {
     /// How often the piece `upgrades` installs the package. The default is 50.
     #[arg(long)]
     count: Option<u32>,
+    /// How long the pieces `soak-*` inject faults. The default is 60 for PostgreSQL, or else 20.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(..=60))]
+    minutes: Option<u32>,
+    /// The size of their database. The default is 2048 for PostgreSQL, or else 128.
+    #[arg(long)]
+    size_mib: Option<u32>,
     /// Shows which pieces have passed, and runs nothing.
     #[arg(long)]
     list: bool,
@@ -111,10 +117,49 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
         nextest::run_and_record_results(
             cx,
-            tests.args(["-E", "test(/^data::|_site_pair_survives/)"]),
+            tests.args(["-E", "test(/^data::|_site_pair_survives/) - test(major_upgrade)"]),
             &[],
         )
     }),
+    long_job_requiring_root("dba-day", "plays a DBA's events on three SQL stores", |cx| {
+        let seed = cx.settings.long_run_seed.to_string();
+        parts::run_machine_tests(
+            cx,
+            &["day", "--dba", "--seed", &seed, "database", "patroni", "mariadb"],
+        )
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("dba-day-valkey", "plays them on Valkey", |cx| {
+        let (image, seed) = ("machines/valkey-image", cx.settings.long_run_seed.to_string());
+        cx.run(
+            parse_command("tests/machines/image.sh")
+                .arg(cx.target_path(image))
+                .arg("valkey-server"),
+        )?;
+        parts::run_machine_tests_with_image(cx, image, &["day", "--dba", "--seed", &seed, "valkey"])
+    })
+    .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB]),
+    long_rust_test_job("postgresql-18", "runs PostgreSQL's tests on version 18", |cx| {
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored all");
+        tests.args(["-E", "test(/^data::(postgresql|rejoin|maintenance::routine)/)"]);
+        with_postgresql_18(cx, &mut tests, |tests| nextest::run_and_record_results(cx, tests, &[]))
+    }),
+    long_rust_test_job("major-upgrade", "upgrades Debian's PostgreSQL to version 18", |cx| {
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+        tests.args(["-E", "test(major_upgrade)"]);
+        tests.env("TIERCE_NEW_POSTGRESQL", cx.target_path("peers/postgresql-18/server/bin"));
+        with_postgresql_18(cx, &mut tests, |tests| {
+            nextest::run_and_record_results(cx, tests.env_remove("TIERCE_POSTGRESQL_BIN"), &[])
+        })
+    }),
+    long_job_requiring_root("data-commands", "sets databases up, and restarts them", |cx| {
+        parts::run_machine_tests(cx, &["pages", "data-maintenance", "data-setup-nodes"])
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    soak_job("soak-postgresql"),
+    soak_job("soak-patroni"),
+    soak_job("soak-mariadb"),
+    soak_job("soak-valkey").with_prerequisites(&[&BUILD_PROGRAMS, &FETCH_VALKEY]),
     long_job_requiring_root("rig-faults", "injects random faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --fired 5 --seed")
     }),
@@ -199,6 +244,42 @@ const fn guest_scenario_job(name: &'static str, description: &'static str) -> Pa
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB])
 }
 
+const fn soak_job(name: &'static str) -> Part {
+    long_job_requiring_root(name, "mixes faults and a DBA's events on this store", |cx| {
+        let store = cx.part_name.trim_start_matches("soak-");
+        let is_postgresql = store == "postgresql";
+        let (minutes, size_mib) = if is_postgresql { (60, 2048) } else { (20, 128) };
+        let mut soak = cx.release_binary_command(&format!(
+            "tierce-bench data --check --only soak --store {store} --faults 1 \
+             --minutes {} --size-mib {} --seed {}",
+            cx.settings.soak_minutes.unwrap_or(minutes),
+            cx.settings.soak_size_mib.unwrap_or(size_mib),
+            cx.settings.long_run_seed,
+        ));
+        if is_postgresql {
+            with_postgresql_18(cx, &mut soak, |soak| cx.run(soak))
+        } else {
+            cx.run(&mut soak)
+        }
+    })
+    .with_time_limit(Duration::from_mins(100))
+}
+
+/// Fetches PostgreSQL 18 and a pgBackRest that supports it, and lets `command` use them.
+fn with_postgresql_18(
+    cx: &PartContext<'_>,
+    command: &mut Command,
+    run: impl FnOnce(&mut Command) -> Result<()>,
+) -> Result<()> {
+    if !is_installed("micromamba") {
+        return cx.skip_or_fail_if_strict("micromamba", "install it; Debian has no PostgreSQL 18");
+    }
+    let dir = cx.target_path("peers/postgresql-18");
+    cx.run(parse_command("tests/postgresql-18.sh").arg(&dir))?;
+    command.env("TIERCE_POSTGRESQL_BIN", dir.join("server/bin"));
+    run(command.env("TIERCE_PGBACKREST", dir.join("pgbackrest/bin/pgbackrest")))
+}
+
 const fn large_model_check_job(name: &'static str) -> Part {
     long_job(name, "explores 100 million states of this large scope", |cx| {
         let scope = cx.part_name.trim_start_matches("model-");
@@ -227,6 +308,8 @@ pub(crate) fn run_or_list_long_jobs(
     let seed = options.seed.unwrap_or(source);
     settings.long_run_seed = seed;
     settings.long_run_count = options.count;
+    settings.soak_minutes = options.minutes;
+    settings.soak_size_mib = options.size_mib;
     settings.log_dir = settings.target_dir.join(format!("long/{source:08x}-{seed}"));
     if options.list {
         for piece in LONG_RUN_PIECES {

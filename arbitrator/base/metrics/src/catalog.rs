@@ -62,6 +62,8 @@ pub mod agent {
             "Time left until the deadline of a ticket that this site holds";
         COPY_STATE = Gauge "tierce_copy_state" ["tenant", "site", "ticket", "copy", "state"]
             "1 for the state of a site's copy of the ticket's data";
+        COPY_HEALTH = Gauge "tierce_copy_health" ["tenant", "site", "ticket", "copy", "health"]
+            "1 for the health of a copy's server: serving, busy, stuck, down or unknown";
         COPY_LOSS_BYTES = Gauge "tierce_copy_loss_bytes" ["tenant", "site", "ticket", "copy"]
             "Bytes of the log that a failover to this copy would lose now";
         COPY_LOSS_TRANSACTIONS = Gauge "tierce_copy_loss_transactions"

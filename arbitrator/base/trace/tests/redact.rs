@@ -130,3 +130,17 @@ fn second_pass_removes_short_secrets_and_fragments() {
         .remove_secrets_from("qwz nested second stays");
     assert_eq!(redacted, "[removed] [removed] [removed] stays");
 }
+
+#[test]
+fn a_path_stays_unless_a_part_of_it_looks_like_a_secret() {
+    for (text, stays) in [
+        ("on socket \"/var/run/postgresql/.s.PGSQL.5432\" failed", true),
+        ("/etc/mysql/mariadb.conf.d/90-tierce.cnf: Permission denied", true),
+        ("saved in /var/lib/postgresql/17/main.saved-20260131T120000Z", true),
+        ("/var/lib/hooks/x7Kq9ZpL2mW4", false),
+        ("/hooks/summer-2024", false),
+        ("/var/lib/db?key=summer-2024", false),
+    ] {
+        assert_eq!(Redactor::default().redact_text(text) == text, stays, "{text}");
+    }
+}

@@ -7,7 +7,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ANY_LOSS, CopyRole, LogAmount, MaxLoss, Position, ReplicationState, TicketOwnership};
+use super::{
+    ANY_LOSS, CopyRole, LogAmount, MaxLoss, Position, ReplicationState, StoreHealth,
+    TicketOwnership,
+};
 use crate::ids::CopyName;
 use crate::rules;
 
@@ -80,16 +83,33 @@ pub enum PromotionBlocker {
     TooFarBehind { loss: Loss, allowed: MaxLoss },
     #[error("no copy was promoted yet, and the copy at {0} may be newer")]
     OtherCopyMayBeNewer(CopyName),
+    #[error("its copy is paused")]
+    Paused,
+    #[error("the primary's copy is paused, so it would not hand its last writes over")]
+    PrimaryPaused,
+    #[error("the storage of its copy finishes no writes")]
+    Stuck,
+    #[error(
+        "its copy may be an old backup: no voter remembers its position, and no other copy \
+         confirms it"
+    )]
+    Unverified,
 }
 
 impl PromotionBlocker {
     /// Returns `None` if accepting a loss would not make the copy promotable.
     pub fn loss_to_accept(&self) -> Option<u64> {
         match self {
-            Self::NoReport | Self::NotRunning(_) | Self::NotStreaming => None,
-            Self::ForeignDatabase | Self::UnrelatedHistory | Self::OtherCopyMayBeNewer(_) => {
-                Some(ANY_LOSS)
-            }
+            Self::NoReport
+            | Self::Paused
+            | Self::PrimaryPaused
+            | Self::Stuck
+            | Self::NotRunning(_)
+            | Self::NotStreaming => None,
+            Self::ForeignDatabase
+            | Self::Unverified
+            | Self::UnrelatedHistory
+            | Self::OtherCopyMayBeNewer(_) => Some(ANY_LOSS),
             Self::Diverged { loss, .. } | Self::TooFarBehind { loss, .. } => {
                 Some(loss.amount.count)
             }
@@ -111,6 +131,14 @@ impl ReplicationState {
     pub fn reported_lineage(&self, name: &CopyName) -> Option<Lineage> {
         let report = &self.copies.get(name)?.report;
         self.lineage_at_position(name, &report.system_id, report.position?)
+    }
+
+    /// Returns `None` unless the copy has reported a position within the primary's history.
+    pub fn reported_offset(&self, name: &CopyName) -> Option<u64> {
+        match self.reported_lineage(name)? {
+            Lineage::Prefix { offset } => Some(offset),
+            _ => None,
+        }
     }
 
     fn lineage_at_position(
@@ -148,7 +176,7 @@ impl ReplicationState {
 
     /// `offset` is the end of the history that the copy shares with the primary (D2).
     fn promotion_loss(&self, name: &CopyName, offset: u64) -> Loss {
-        let was_primary = self.latest_fork().is_some_and(|head| head.copy == *name);
+        let was_primary = self.was_promoted_last(name);
         let synchronous =
             self.synchronous.get(name).is_some_and(|min_offset| offset >= *min_offset);
         if synchronous || was_primary && offset >= self.max_offset {
@@ -185,6 +213,9 @@ impl ReplicationState {
         ownership: TicketOwnership<'_>,
     ) -> Result<Option<Loss>, PromotionBlocker> {
         let report = &self.copies.get(name).ok_or(PromotionBlocker::NoReport)?.report;
+        if report.health == StoreHealth::Stuck {
+            return Err(PromotionBlocker::Stuck);
+        }
         let position = report.position.ok_or(PromotionBlocker::NotRunning(report.role))?;
         self.permitted_promotion_loss(name, &report.system_id, position, ownership)
     }
@@ -219,6 +250,9 @@ impl ReplicationState {
         name: &CopyName,
         ownership: TicketOwnership<'_>,
     ) -> Result<(), PromotionBlocker> {
+        if self.latest_fork().is_some_and(|fork| self.is_paused(&fork.copy)) {
+            return Err(PromotionBlocker::PrimaryPaused);
+        }
         match self.permitted_takeover_loss(name, ownership) {
             Err(PromotionBlocker::TooFarBehind { .. }) | Ok(_)
                 if self.copies[name].report.streaming =>
@@ -237,6 +271,7 @@ impl ReplicationState {
         position: Position,
         ownership: TicketOwnership<'_>,
     ) -> Result<Option<Loss>, PromotionBlocker> {
+        self.check_not_paused(name, ownership)?;
         let blocker = match self.lineage_at_position(name, system_id, position) {
             None => {
                 let mut copies = self.copies_at_sites(ownership.allowed_sites).into_iter();
@@ -256,6 +291,9 @@ impl ReplicationState {
                     extra_writes: self.amount_in_store_unit(extra_writes),
                     loss: self.promotion_loss(name, shared_offset),
                 }
+            }
+            Some(Lineage::Prefix { offset }) if self.may_be_restored(name, offset) => {
+                PromotionBlocker::Unverified
             }
             Some(Lineage::Prefix { offset } | Lineage::Diverged { shared_offset: offset, .. }) => {
                 let loss = self.promotion_loss(name, offset);

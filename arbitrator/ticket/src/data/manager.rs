@@ -5,11 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::{
-    Ceiling, CopyReport, CopyRole, DataOp, Lineage, Position, PrimaryReport, PromotionBlocker,
-    ReplicationState, TicketOwnership, TimelineFork,
+    Ceiling, CopyReport, CopyRole, DataOp, Lineage, PrimaryReport, ProgressMarks, ProgressStamp,
+    PromotionBlocker, ReplicationState, StandbyName, StoreHealth, StoreObservation,
+    TicketOwnership, TimelineFork,
 };
 use crate::entry::Note;
 use crate::ids::{CopyName, MemberName, SessionId};
@@ -36,43 +35,6 @@ crate::keywords! {
         Rewind = "rewind",
         /// Replace the copy with a new one from the primary.
         Reseed = "reseed",
-    }
-}
-
-/// The JSON output of a data driver's `position` action.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct StoreObservation {
-    pub role: CopyRole,
-    /// Identifies the database, so it is equal for all of its copies.
-    #[serde(rename = "system")]
-    pub system_id: String,
-    /// The durable position, which survives a crash.
-    pub position: Option<Position>,
-    /// Primary only: the end of its log, if that is beyond the durable `position`.
-    #[serde(rename = "written")]
-    pub written_offset: u64,
-    /// Primary only: the offset that each connected standby has reached.
-    pub replicas: BTreeMap<CopyName, u64>,
-    /// The standbys that commits wait for.
-    pub synchronous: BTreeSet<CopyName>,
-    /// The offset at which commits wait. Only a store that can enforce a ceiling has one.
-    #[serde(rename = "limit")]
-    pub write_limit: Option<u64>,
-    /// Standby only: the copy that the store is configured to follow.
-    pub upstream: Option<CopyName>,
-    /// Standby only: the store is receiving the log of `upstream`.
-    pub streaming: bool,
-    /// True if the store's own cluster manager has elected this copy as leader. `None` if there is
-    /// no such manager or it does not respond.
-    pub elected: Option<bool>,
-    /// A fault that needs an operator although the store is running.
-    pub problem: Option<String>,
-}
-
-impl StoreObservation {
-    pub fn log_end_offset(&self) -> u64 {
-        self.written_offset.max(self.position.unwrap_or_default().offset)
     }
 }
 
@@ -134,7 +96,11 @@ pub enum CopyStep {
     /// Stops replication from the upstream copy.
     Detach,
     /// Makes commits wait for these standbys.
-    SetSynchronous(BTreeSet<CopyName>),
+    SetSynchronous(BTreeSet<StandbyName>),
+    /// Makes the standby connect under a new random name, because another server uses its name.
+    Rename,
+    /// Shortens the demotion of a planned move, while clients still write (O5).
+    Prepare,
     /// Makes commits wait at this offset.
     SetWriteLimit(u64),
     /// Makes the standby a primary on this timeline.
@@ -163,6 +129,8 @@ pub struct CopyManager {
     /// report.
     unauthorized_timeline: Option<u32>,
     catch_up_target: Option<StandbyCatchUpTarget>,
+    /// An offset that was acknowledged in this standby's name before the store was observed.
+    expected_offset: Option<u64>,
 }
 
 /// Writes that were acknowledged before commits began to wait for a standby may be missing there.
@@ -170,12 +138,19 @@ pub struct CopyManager {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct StandbyCatchUpTarget {
     /// The standbys that commits are known to wait for.
-    standbys: BTreeSet<CopyName>,
+    standbys: BTreeSet<StandbyName>,
     /// The end of the primary's log when it was first observed waiting for `standbys`.
     offset: Option<u64>,
 }
 
 impl CopyManager {
+    /// Call this before observing the store. A standby that lacks an offset which was acknowledged
+    /// earlier has either lost it, or has not given that acknowledgement (O4).
+    pub fn before_observation(&mut self, local_copy: &CopyName, data: &ReplicationState) {
+        self.expected_offset =
+            data.synchronous.contains_key(local_copy).then_some(data.acknowledged_offset);
+    }
+
     /// Returns `None` if the copy is in the desired state or nothing can be done yet.
     pub fn next_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
         let (observation, data) = (context.observation, context.replication_state);
@@ -194,6 +169,9 @@ impl CopyManager {
             }
         }
         self.catch_up_target = None;
+        if data.is_paused(context.local_copy) {
+            return self.standby_report_step(context);
+        }
         if observation.role == CopyRole::Stopped {
             return Some(CopyStep::Start);
         }
@@ -215,22 +193,19 @@ impl CopyManager {
             return self.standby_report_step(context).map(|report| vec![report]);
         }
         let from = observation.position.filter(|_| observation.role == CopyRole::Standby)?;
-        let timeline = data.max_timeline.max(from.timeline).checked_add(1)?;
+        let last_timeline = data.max_timeline.max(from.timeline).max(observation.max_timeline);
+        let timeline = last_timeline.checked_add(1)?;
         let ceiling = context.proposed_ceiling();
         let op = DataOp::Promote {
             fork: TimelineFork { copy: context.local_copy.clone(), from, timeline },
             revision: data.copy_revision(context.local_copy),
             system_id: observation.system_id.clone(),
             ceiling,
+            marks: ProgressMarks::default(),
         };
         let mut steps = vec![CopyStep::Commit(op)];
         let waits = data.max_loss.is_zero() && self.no_standby_policy == NoStandbyPolicy::Wait;
-        let others: BTreeSet<_> = context
-            .other_copies
-            .iter()
-            .filter(|other| waits && context.is_at_other_site(other))
-            .cloned()
-            .collect();
+        let others: BTreeSet<_> = context.remote_standby_names().filter(|_| waits).collect();
         steps.extend(
             (others != observation.synchronous).then_some(CopyStep::SetSynchronous(others)),
         );
@@ -272,6 +247,18 @@ impl CopyManager {
         let report = CopyReport {
             session: context.session,
             role: observation.role,
+            health: match (observation.role, observation.health) {
+                (CopyRole::Unknown | CopyRole::Seeding, StoreHealth::Serving) => {
+                    StoreHealth::Unknown
+                }
+                (_, health) => health,
+            },
+            standby_id: observation.standby_id,
+            needs_seed: observation.needs_seed,
+            missing_offset: self.expected_offset.filter(|expected| {
+                observation.role == CopyRole::Standby && observation.log_end_offset() < *expected
+            }),
+            warnings: observation.warnings.clone(),
             system_id: observation.system_id.clone(),
             position: observation.position,
             streaming: observation.streaming,
@@ -286,7 +273,11 @@ impl CopyManager {
         (!known || !self.last_op_is_committed_report).then_some(CopyStep::Commit(DataOp::Report {
             copy: name.clone(),
             revision,
-            report,
+            report: Box::new(report),
+            stamp: ProgressStamp {
+                may_skip_ledger: self.last_op_is_committed_report,
+                ..ProgressStamp::default()
+            },
         }))
     }
 
@@ -294,28 +285,36 @@ impl CopyManager {
     /// the ledger has recorded the change (D1, D6).
     fn next_primary_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
         let (observation, data) = (context.observation, context.replication_state);
-        let desired = self.desired_synchronous_standbys(context);
+        let desired = context.desired_synchronous_standbys(self.no_standby_policy);
         let barrier = self
             .catch_up_target
             .as_mut()
             .filter(|barrier| barrier.standbys == observation.synchronous);
         let barrier =
             barrier.map(|barrier| *barrier.offset.get_or_insert(observation.log_end_offset()));
-        let synchronous_entry = |name: &CopyName| {
-            let replica_offset = observation.replicas.get(name).copied();
-            let joins = || {
-                replica_offset.filter(|replica_offset| {
-                    barrier.is_some_and(|b| rules::d6_may_become_synchronous(*replica_offset, b))
-                })
-            };
-            let previous =
-                data.copies.get(context.local_copy).and_then(|copy| copy.report.primary.as_ref());
-            let previous = previous.and_then(|primary| primary.synchronous.get(name).copied());
-            let stays = previous.filter(|_| data.synchronous.contains_key(name));
-            Some((name.clone(), stays.or_else(joins)?))
+        let previous =
+            data.copies.get(context.local_copy).and_then(|copy| copy.report.primary.as_ref());
+        let synchronous_entry = |name: &StandbyName| {
+            let joins = observation.replicas.get(name).copied().filter(|offset| {
+                *name == context.reported_name(&name.copy)
+                    && barrier
+                        .is_some_and(|barrier| rules::d6_may_become_synchronous(*offset, barrier))
+            });
+            // Repeating the previous offset keeps the report unchanged.
+            let stays = data.synchronous.get(&name.copy).map(|offset| {
+                *previous.and_then(|primary| primary.synchronous.get(&name.copy)).unwrap_or(offset)
+            });
+            Some((name.copy.clone(), stays.or(joins)?))
         };
-        let synchronous =
-            desired.intersection(&observation.synchronous).filter_map(synchronous_entry).collect();
+        let awaited = desired
+            .intersection(&observation.synchronous)
+            .filter(|name| !context.may_be_impostor(name));
+        let synchronous: BTreeMap<_, _> = awaited.clone().filter_map(synchronous_entry).collect();
+        let acknowledged_offset = awaited
+            .filter(|name| synchronous.contains_key(&name.copy))
+            .map(|name| observation.replicas.get(name).copied().unwrap_or(0))
+            .min()
+            .unwrap_or(0);
         let ceiling = context.proposed_ceiling();
         let stalled =
             observation.synchronous.iter().any(|name| !observation.replicas.contains_key(name));
@@ -326,6 +325,8 @@ impl CopyManager {
                 floor: context.min_takeover_offset,
                 synchronous,
                 stalled,
+                acknowledged_offset,
+                disputes: context.name_disputes(),
             }),
         );
         let in_force =
@@ -336,31 +337,6 @@ impl CopyManager {
         let report = rules::d1_commit_before_raising_write_limit(report, limit.is_some());
         let report = rules::d6_commit_before_changing_sync_set(report, synchronize.is_some());
         report.or(synchronize).or(limit)
-    }
-
-    /// Empty unless `max-loss` is zero.
-    fn desired_synchronous_standbys(&self, context: &CopyContext<'_>) -> BTreeSet<CopyName> {
-        let data = context.replication_state;
-        let follows = |name: &&CopyName| {
-            context.observation.replicas.contains_key(*name)
-                && matches!(data.reported_lineage(name), Some(Lineage::Prefix { .. }))
-        };
-        let mut following: BTreeSet<_> =
-            context.live_copies.iter().filter(follows).cloned().collect();
-        if !data.max_loss.is_zero() {
-            return BTreeSet::new();
-        }
-        // Under the `wait` policy, commits must wait for a copy at another site even if none is
-        // connected, because a local standby does not survive the loss of the site.
-        let remote = |name: &&CopyName| context.is_at_other_site(name);
-        if self.no_standby_policy == NoStandbyPolicy::Wait
-            && !following.iter().any(|name| remote(&name))
-        {
-            let previous: Vec<_> = context.observation.synchronous.iter().filter(remote).collect();
-            let all = context.other_copies.iter().filter(remote).filter(|_| previous.is_empty());
-            following.extend(all.chain(previous.iter().copied()).cloned());
-        }
-        following
     }
 
     fn next_standby_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
@@ -383,6 +359,15 @@ impl CopyManager {
             }
             (CopyRole::Standby, _) => {
                 let follows = observation.upstream.as_ref() == Some(primary);
+                let dispute = data.disputes.get(context.local_copy);
+                if dispute.is_some_and(|dispute| {
+                    dispute.id.is_some() && dispute.id == observation.standby_id
+                }) {
+                    return Some(CopyStep::Rename);
+                }
+                if follows && observation.needs_seed && self.rejoin_policy == RejoinPolicy::Reseed {
+                    return context.rejoin_step(RejoinPolicy::Reseed);
+                }
                 let is_redundant =
                     follows && (observation.streaming || context.live_primary().is_none());
                 (!is_redundant).then(|| CopyStep::Follow(primary.clone()))
@@ -472,7 +457,7 @@ impl CopyContext<'_> {
         self.replication_state.copies.get(copy).is_some_and(|copy| copy.report.position.is_some())
     }
 
-    fn is_at_other_site(&self, other: &CopyName) -> bool {
+    pub(super) fn is_at_other_site(&self, other: &CopyName) -> bool {
         other.site() != self.local_copy.site()
     }
 

@@ -1,5 +1,5 @@
 //! Data that follows a ticket: which copy accepts writes, how far the others are behind, and what a
-//! takeover would lose (D1 to D8).
+//! takeover would lose (D1 to D9).
 //!
 //! A site has one copy, or one on each of several nodes. The rules are the same for all copies.
 //!
@@ -13,11 +13,19 @@
 //! | this one | the state, and the operations that change it |
 //! | `amount.rs` | amounts of a log, and `max-loss` |
 //! | `loss.rs` | compares a copy with the primary's history |
+//! | `maintenance.rs` | pauses and restarts that an operator has requested |
 //! | `manager.rs` | chooses what a machine does with its own copy |
+//! | `observation.rs` | what a driver observes of its store |
+//! | `progress.rs` | positions that the voters keep in memory |
+//! | `synchronous.rs` | chooses the standbys that commits wait for |
 
 mod amount;
 mod loss;
+mod maintenance;
 mod manager;
+mod observation;
+mod progress;
+mod synchronous;
 #[cfg(test)]
 mod tests;
 
@@ -27,13 +35,19 @@ use serde::{Deserialize, Serialize};
 
 pub use amount::{LogAmount, MaxLoss, ParseAmountError, Unit};
 pub use loss::{Certainty, Lineage, Loss, PromotionBlocker};
+pub use maintenance::Maintenance;
 pub use manager::{
-    CopyContext, CopyManager, CopyStep, NoStandbyPolicy, PromotionRank, RejoinPolicy,
-    ServiceIntent, StoreObservation,
+    CopyContext, CopyManager, CopyStep, NoStandbyPolicy, PromotionRank, RejoinPolicy, ServiceIntent,
 };
+pub use observation::{
+    ParseStandbyNameError, StandbyId, StandbyName, StoreHealth, StoreObservation, StoreWarnings,
+    WarningKind,
+};
+pub use progress::{ProgressMark, ProgressMarks, ProgressStamp};
+pub use synchronous::{NameDispute, NameDisputes};
 
 use crate::entry::Note;
-use crate::ids::{CopyName, MemberName, SessionId};
+use crate::ids::{CopyName, LogIndex, MemberName, SessionId};
 use crate::{bounded, limits, rules};
 
 /// A point in a data store's log.
@@ -78,7 +92,7 @@ pub struct Ceiling {
 /// Maps each synchronous copy to an offset that it has reached and must not fall below (D6).
 pub type SynchronousCopies = BTreeMap<CopyName, u64>;
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PrimaryReport {
     pub ceiling: Ceiling,
     /// The offset that a copy must have reached to take over if `max-loss` is a duration. All
@@ -89,6 +103,10 @@ pub struct PrimaryReport {
     pub synchronous: SynchronousCopies,
     /// Commits are waiting for a standby that is not connected.
     pub stalled: bool,
+    /// An offset that was acknowledged in the name of each synchronous copy (O4).
+    pub acknowledged_offset: u64,
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES_PER_TICKET }>")]
+    pub disputes: NameDisputes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -97,18 +115,26 @@ pub struct CopyReport {
     /// out of date.
     pub session: SessionId,
     pub role: CopyRole,
+    pub health: StoreHealth,
     /// Identifies the database, so it is equal for all of its copies.
     pub system_id: String,
     /// The durable position, or `None` if the store cannot report one.
     pub position: Option<Position>,
     /// The store is receiving another copy's log.
     pub streaming: bool,
+    /// The random part of the standby's name (O4).
+    pub standby_id: Option<StandbyId>,
+    /// The primary has discarded log that this standby needs.
+    pub needs_seed: bool,
+    /// An offset that was acknowledged in this standby's name, and that it lacked afterwards (O4).
+    pub missing_offset: Option<u64>,
     /// The timeline on which the copy was found accepting writes without permission, if it was
     /// (D3).
     pub unauthorized_timeline: Option<u32>,
     /// Set after a rewind or reseed. Says where the diverged writes were saved (D7).
     pub rejoin_note: Option<Note>,
     pub driver_error: Option<Note>,
+    pub warnings: StoreWarnings,
     /// `None` unless this copy is the primary.
     pub primary: Option<PrimaryReport>,
 }
@@ -122,6 +148,11 @@ pub struct CopyRecord {
     /// The copy may have writes that its timeline does not account for, for example because it
     /// wrote on another copy's timeline. Its position therefore says nothing about its content.
     pub tainted: bool,
+    /// If set, the copy may have reported later positions to the voters' memory only (D9).
+    pub progress_epoch: Option<LogIndex>,
+    /// The copy has reported without those positions, so it may be a restored backup (D9).
+    pub is_unverified: bool,
+    pub maintenance: Maintenance,
 }
 
 /// The beginning of a timeline (D5).
@@ -155,6 +186,14 @@ pub struct ReplicationState {
     pub floor: u64,
     /// The primary was demoted and has reported its final position (D4).
     pub primary_demoted: bool,
+    /// The primary's storage was stuck, and the primary has not reported a recovery (O2).
+    pub primary_stuck: bool,
+    /// The site for which the primary is asked to prepare a move (O5).
+    pub preparing_move_to: Option<MemberName>,
+    /// A synchronous copy must have this offset when it is promoted (O4).
+    pub acknowledged_offset: u64,
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES_PER_TICKET }>")]
+    pub disputes: NameDisputes,
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES_PER_TICKET }>")]
     pub synchronous: SynchronousCopies,
     /// Cleared by the next promotion, or when a copy at another site reports under a new session.
@@ -184,7 +223,8 @@ pub enum DataOp {
     Report {
         copy: CopyName,
         revision: u64,
-        report: CopyReport,
+        report: Box<CopyReport>,
+        stamp: ProgressStamp,
     },
     /// The holder requests the promotion of a copy that has stopped replicating (D5).
     Promote {
@@ -192,6 +232,7 @@ pub enum DataOp {
         revision: u64,
         system_id: String,
         ceiling: Ceiling,
+        marks: ProgressMarks,
     },
     /// An operator allows a takeover by `site` to lose up to `count`, in the store's unit.
     AcceptLoss {
@@ -204,31 +245,58 @@ pub enum DataOp {
         #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_COPIES_PER_SITE }>")]
         copies: Vec<CopyName>,
     },
+    /// An operator pauses or resumes the management of a copy, or requests its restart.
+    Maintain {
+        copy: CopyName,
+        state: Maintenance,
+    },
+    /// The copy's agent has carried out a requested restart.
+    Restarted {
+        copy: CopyName,
+        succeeded: bool,
+    },
+    /// Writes remembered positions to the ledger, and ends the copy's epoch (D9).
+    SaveProgress {
+        copy: CopyName,
+        revision: u64,
+        marks: ProgressMarks,
+    },
+    /// Asks the primary to prepare a move (O5). It changes no ownership.
+    PrepareMove {
+        to: MemberName,
+    },
+    MovePrepared {
+        copy: CopyName,
+    },
 }
 
 impl DataOp {
     /// The only site that may submit this operation (R20). `None` if it is not tied to a site.
     pub fn origin_site(&self) -> Option<&str> {
         match self {
-            Self::Report { copy, .. } | Self::Promote { fork: TimelineFork { copy, .. }, .. } => {
-                Some(copy.site())
-            }
+            Self::Report { copy, .. }
+            | Self::SaveProgress { copy, .. }
+            | Self::MovePrepared { copy }
+            | Self::Restarted { copy, .. }
+            | Self::Promote { fork: TimelineFork { copy, .. }, .. } => Some(copy.site()),
             Self::DeclareCopies { site, .. } => Some(site.as_str()),
-            Self::Configure { .. } | Self::AcceptLoss { .. } => None,
+            Self::Configure { .. }
+            | Self::PrepareMove { .. }
+            | Self::AcceptLoss { .. }
+            | Self::Maintain { .. } => None,
         }
     }
 
     /// Checks the ledger's size limits, and that a site declares only its own copies.
     pub fn is_within_bounds(&self) -> bool {
         match self {
-            Self::Report {
-                report: CopyReport { system_id, rejoin_note, driver_error, .. },
-                ..
-            } => {
+            Self::Report { report, .. } => {
+                let CopyReport { system_id, rejoin_note, driver_error, warnings, .. } = &**report;
                 system_id.len() <= limits::MAX_SYSTEM_ID_BYTES
                     && rejoin_note
                         .iter()
                         .chain(driver_error)
+                        .chain(warnings.values())
                         .all(|note| note.len() <= limits::MAX_NOTE_BYTES)
             }
             Self::Promote { system_id, .. } => system_id.len() <= limits::MAX_SYSTEM_ID_BYTES,
@@ -236,7 +304,13 @@ impl DataOp {
                 copies.len() <= limits::MAX_COPIES_PER_SITE
                     && copies.iter().all(|c| c.is_at_site(site))
             }
-            Self::Configure { .. } | Self::AcceptLoss { .. } => true,
+            Self::Configure { .. }
+            | Self::SaveProgress { .. }
+            | Self::PrepareMove { .. }
+            | Self::MovePrepared { .. }
+            | Self::AcceptLoss { .. }
+            | Self::Maintain { .. }
+            | Self::Restarted { .. } => true,
         }
     }
 }
@@ -268,6 +342,18 @@ pub enum DataEvent {
         site: MemberName,
         amount: LogAmount,
     },
+    /// Another server may be acknowledging writes in this standby's name (O4).
+    NameDisputed {
+        copy: CopyName,
+    },
+    /// A copy's storage has stopped finishing writes (O2).
+    Stuck {
+        copy: CopyName,
+    },
+    MaintenanceChanged {
+        copy: CopyName,
+        state: Maintenance,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -286,6 +372,8 @@ pub enum DataOpError {
     NoSuchCopy(CopyName),
     #[error("another site holds the ticket")]
     HeldElsewhere,
+    #[error("the copy at {0} is paused, or does not run as a standby")]
+    NotRestartable(CopyName),
 }
 
 /// The part of a ticket's state that the data rules depend on.
@@ -306,6 +394,11 @@ impl TicketOwnership<'_> {
 impl ReplicationState {
     pub fn latest_fork(&self) -> Option<&TimelineFork> {
         self.forks.last()
+    }
+
+    /// Returns true for the primary, also after its demotion or loss.
+    pub fn was_promoted_last(&self, name: &CopyName) -> bool {
+        self.latest_fork().is_some_and(|fork| fork.copy == *name)
     }
 
     /// A site that has declared no copies counts as having one, named after the site.
@@ -347,6 +440,7 @@ impl ReplicationState {
         ownership: TicketOwnership<'_>,
     ) -> Result<DataEvent, DataOpError> {
         if let DataOp::Report { copy, revision, .. }
+        | DataOp::SaveProgress { copy, revision, .. }
         | DataOp::Promote { fork: TimelineFork { copy, .. }, revision, .. } = op
         {
             let mut at_site = self.copies.keys().filter(|other| other.site() == copy.site());
@@ -375,10 +469,36 @@ impl ReplicationState {
                 }
                 Ok(DataEvent::Reported)
             }
-            DataOp::Report { copy, report, .. } => self.apply_report(copy, report, ownership),
-            DataOp::Promote { fork, system_id, ceiling, .. } => {
-                self.apply_promotion(fork, system_id, *ceiling, ownership)
+            DataOp::Report { copy, report, stamp, .. } => {
+                self.apply_report(copy, report, stamp, ownership)
             }
+            DataOp::Promote { fork, system_id, ceiling, marks, .. } => {
+                let mut next = self.clone();
+                next.close_epoch(&fork.copy, marks);
+                next.raise_synchronous_offset(
+                    &fork.copy,
+                    rules::o4_required_offset(next.acknowledged_offset),
+                );
+                let event = next.apply_promotion(fork, system_id, *ceiling, ownership)?;
+                *self = next;
+                Ok(event)
+            }
+            DataOp::SaveProgress { copy, marks, .. } => {
+                self.close_epoch(copy, marks);
+                self.verify_by_comparison();
+                self.detect_demotion();
+                Ok(DataEvent::Reported)
+            }
+            DataOp::PrepareMove { to } => {
+                self.preparing_move_to = Some(to.clone());
+                Ok(DataEvent::Reported)
+            }
+            DataOp::MovePrepared { .. } => {
+                self.preparing_move_to = None;
+                Ok(DataEvent::Reported)
+            }
+            DataOp::Maintain { copy, state } => self.set_maintenance(copy, *state),
+            DataOp::Restarted { copy, succeeded } => self.finish_restart(copy, *succeeded),
             DataOp::AcceptLoss { site, .. } if ownership.holder.is_some_and(|h| h != site) => {
                 Err(DataOpError::HeldElsewhere)
             }
@@ -396,15 +516,18 @@ impl ReplicationState {
         &mut self,
         name: &CopyName,
         report: &CopyReport,
+        stamp: &ProgressStamp,
         ownership: TicketOwnership<'_>,
     ) -> Result<DataEvent, DataOpError> {
         let timeline = report.position.unwrap_or_default().timeline;
-        if let Some(primary) = &report.primary {
-            if !ownership.is_held_at_site_of(name) || !self.is_primary_on_timeline(name, timeline) {
-                return Err(DataOpError::NotPrimary(name.clone()));
-            }
-            self.apply_primary_report(primary);
+        if report.primary.is_some()
+            && !(ownership.is_held_at_site_of(name) && self.is_primary_on_timeline(name, timeline))
+        {
+            return Err(DataOpError::NotPrimary(name.clone()));
         }
+        self.close_epoch(name, &stamp.marks);
+        let disputed =
+            report.primary.as_ref().and_then(|primary| self.apply_primary_report(primary));
         let was_diverged = self.reported_lineage(name).is_some_and(Lineage::is_diverged);
         let started_timeline =
             |timeline| self.forks.iter().any(|f| f.timeline == timeline && f.copy == *name);
@@ -417,6 +540,8 @@ impl ReplicationState {
             self.copies.get(name).is_none_or(|c| c.report.session != report.session);
         self.accepted_loss.take_if(|loss| is_new_session && !name.is_at_site(&loss.site));
         let copy = self.bump_revision(name);
+        let is_stuck = report.health == StoreHealth::Stuck;
+        let became_stuck = is_stuck && copy.report.health != StoreHealth::Stuck;
         copy.report = report.clone();
         copy.tainted = taints || (copy.tainted && report.rejoin_note.is_none());
         if self.forks.is_empty() || report.system_id == self.system_id {
@@ -424,17 +549,15 @@ impl ReplicationState {
         }
         let lineage = self.reported_lineage(name);
         if let Some(Lineage::Prefix { offset }) = lineage {
-            // A primary that reports as a standby has been demoted, unless it is behind
-            // `max_offset`. In that case it was restored from a backup, and its position is not the
-            // end of its writes.
-            self.primary_demoted |= report.role == CopyRole::Standby
-                && self.is_primary_on_timeline(name, timeline)
-                && offset >= self.max_offset;
             self.max_offset = self.max_offset.max(offset);
-            self.synchronous
-                .entry(name.clone())
-                .and_modify(|min_offset| *min_offset = offset.max(*min_offset));
+            self.raise_synchronous_offset(name, offset.max(report.missing_offset.unwrap_or(0)));
         }
+        if self.was_promoted_last(name) && (is_stuck || report.position.is_some()) {
+            self.primary_stuck = is_stuck;
+        }
+        self.verify_by_comparison();
+        self.detect_demotion();
+        self.open_epoch(name, stamp.new_epoch);
         Ok(match (&report.rejoin_note, lineage) {
             (Some(note), _) => DataEvent::Rejoined { copy: name.clone(), note: note.clone() },
             (None, Some(Lineage::Diverged { extra_writes, .. })) if !was_diverged => {
@@ -446,11 +569,30 @@ impl ReplicationState {
             (None, Some(Lineage::Unrelated)) if !was_diverged => {
                 DataEvent::Diverged { copy: name.clone(), extra_writes: None }
             }
-            _ => DataEvent::Reported,
+            _ if became_stuck => DataEvent::Stuck { copy: name.clone() },
+            _ => disputed.map_or(DataEvent::Reported, |copy| DataEvent::NameDisputed { copy }),
         })
     }
 
-    fn apply_primary_report(&mut self, primary: &PrimaryReport) {
+    /// A primary that reports as a standby has been demoted, unless it may have been restored from
+    /// a backup. Its position would then not be the end of its writes.
+    fn detect_demotion(&mut self) {
+        let Some(fork) = self.latest_fork() else { return };
+        let Some(copy) = self.copies.get(&fork.copy) else { return };
+        self.primary_demoted |= copy.report.role == CopyRole::Standby
+            && !copy.is_unverified
+            && copy.report.position.is_some_and(|position| position.timeline == fork.timeline)
+            && self.reported_offset(&fork.copy) >= Some(self.max_offset);
+    }
+
+    fn raise_synchronous_offset(&mut self, name: &CopyName, offset: u64) {
+        if let Some(min_offset) = self.synchronous.get_mut(name) {
+            *min_offset = offset.max(*min_offset);
+        }
+    }
+
+    /// Returns a copy whose name has just become disputed.
+    fn apply_primary_report(&mut self, primary: &PrimaryReport) -> Option<CopyName> {
         // An enforced ceiling is never lowered, because the store may still be writing up to the
         // earlier, higher limit.
         let min_offset = if self.ceiling.enforced { self.ceiling.offset } else { 0 };
@@ -458,9 +600,16 @@ impl ReplicationState {
             Ceiling { offset: primary.ceiling.offset.max(min_offset), ..primary.ceiling };
         self.floor = self.floor.max(primary.floor);
         let before = std::mem::replace(&mut self.synchronous, primary.synchronous.clone());
-        for (name, min_offset) in before {
-            self.synchronous.entry(name).and_modify(|offset| *offset = min_offset.max(*offset));
+        // The earlier acknowledgements were not given in the name of a copy that joins.
+        if self.synchronous.keys().any(|name| !before.contains_key(name)) {
+            self.acknowledged_offset = 0;
         }
+        self.acknowledged_offset = self.acknowledged_offset.max(primary.acknowledged_offset);
+        for (name, min_offset) in before {
+            self.raise_synchronous_offset(&name, min_offset);
+        }
+        let before = std::mem::replace(&mut self.disputes, primary.disputes.clone());
+        self.disputes.keys().find(|name| !before.contains_key(*name)).cloned()
     }
 
     fn apply_promotion(
@@ -496,6 +645,10 @@ impl ReplicationState {
         (self.ceiling, self.primary_demoted, self.accepted_loss) = (ceiling, false, None);
         self.floor = fork.from.offset;
         self.synchronous.clear();
+        // The new timeline may never reach the offset that would end the other disputes.
+        self.disputes.retain(|_, dispute| dispute.id.is_some());
+        (self.primary_stuck, self.preparing_move_to, self.acknowledged_offset) = (false, None, 0);
+        self.copies.values_mut().for_each(CopyRecord::mark_verified);
         Ok(DataEvent::Promoted { fork: fork.clone(), loss })
     }
 

@@ -44,8 +44,16 @@ impl ReplicationFixture {
     ) -> DataEvent {
         let report = CopyReport { position: Some(Position { timeline, offset }), ..report };
         let revision = self.0.copy_revision(&parse_name(site));
-        self.apply_with_holder(site, &DataOp::Report { copy: parse_name(site), revision, report })
-            .unwrap()
+        self.apply_with_holder(
+            site,
+            &DataOp::Report {
+                copy: parse_name(site),
+                revision,
+                report: Box::new(report),
+                stamp: ProgressStamp::default(),
+            },
+        )
+        .unwrap()
     }
 
     fn report_standby(&mut self, site: &str, timeline: u32, offset: u64) -> DataEvent {
@@ -55,8 +63,12 @@ impl ReplicationFixture {
     fn report_primary(&mut self, site: &str, timeline: u32, offset: u64, synchronous: &[&str]) {
         let synchronous = synchronous.iter().map(|site| (parse_name(site), offset)).collect();
         let ceiling = Ceiling { offset: offset + 10, enforced: false };
-        let primary =
-            Some(PrimaryReport { ceiling, floor: offset - 30, synchronous, stalled: false });
+        let primary = Some(PrimaryReport {
+            ceiling,
+            floor: offset - 30,
+            synchronous,
+            ..PrimaryReport::default()
+        });
         self.report_position(
             site,
             timeline,
@@ -77,6 +89,7 @@ impl ReplicationFixture {
             revision: self.0.copy_revision(&parse_name(site)),
             system_id: "db".to_owned(),
             ceiling: Ceiling { offset: offset + 10, enforced: false },
+            marks: ProgressMarks::default(),
         };
         self.apply_with_holder(site, &op)
     }
@@ -303,7 +316,12 @@ fn planned_move_between_nodes_allows_no_loss() {
 fn undeclared_copies_are_rejected_and_forgotten() {
     let mut fixture = two_node_fixture(0);
     for copy in ["a", "a.3", "b.1"] {
-        let op = DataOp::Report { copy: parse_name(copy), revision: 0, report: standby_report() };
+        let op = DataOp::Report {
+            copy: parse_name(copy),
+            revision: 0,
+            report: Box::new(standby_report()),
+            stamp: ProgressStamp::default(),
+        };
         assert_eq!(
             fixture.apply_with_holder("a", &op),
             Err(DataOpError::NoSuchCopy(parse_name(copy)))
@@ -357,7 +375,7 @@ fn wait_policy_requires_standby_at_another_site() {
         fixture.apply_with_holder("a", op).unwrap();
         manager.on_step_succeeded(commit);
     };
-    assert_eq!(step, Some(CopyStep::SetSynchronous(others.into())));
+    assert_eq!(step, Some(CopyStep::SetSynchronous(others.map(StandbyName::from).into())));
 }
 
 #[test]
@@ -429,4 +447,148 @@ fn with_copy_context<T>(
         ceiling_headroom: 10,
         min_takeover_offset: 0,
     })
+}
+
+#[test]
+fn standby_name_has_one_spelling() {
+    for text in ["rome", "rome.n1~0badcafe"] {
+        assert_eq!(parse_name::<StandbyName>(text).to_string(), text);
+    }
+    for text in ["", "rome~", "rome~badcafe", "rome~0BADCAFE", "rome~+badcafe", "~0badcafe"] {
+        assert!(text.parse::<StandbyName>().is_err(), "{text}");
+    }
+}
+
+#[test]
+fn stuck_copy_does_not_take_over_until_it_recovers() {
+    let mut fixture = ReplicationFixture::new(1_000);
+    fixture.promote("a", 1, 100).unwrap();
+    for site in ["a", "b"] {
+        let stuck = CopyReport { health: StoreHealth::Stuck, ..standby_report() };
+        assert_eq!(
+            fixture.report_position(site, 2, 100, stuck),
+            DataEvent::Stuck { copy: parse_name(site) }
+        );
+        assert_eq!(fixture.evaluate_takeover(site), Err(PromotionBlocker::Stuck));
+        assert_eq!(fixture.0.primary_stuck, site == "a");
+        fixture.report_standby(site, 2, 100);
+        assert!(fixture.evaluate_takeover(site).is_ok());
+    }
+}
+
+/// Commits the manager's reports, and returns the step that follows them.
+fn next_driver_step(
+    fixture: &mut ReplicationFixture,
+    manager: &mut CopyManager,
+    copy: &str,
+    observation: &StoreObservation,
+) -> Option<CopyStep> {
+    loop {
+        let step = with_copy_context(fixture, copy, None, |context| {
+            manager.next_step(&CopyContext { observation, intent: ServiceIntent::Serve, ..context })
+        })?;
+        manager.on_step_succeeded(&step);
+        let CopyStep::Commit(op) = &step else { return Some(step) };
+        fixture.apply_with_holder("a", op).unwrap();
+    }
+}
+
+/// The primary a waits for b, which is connected as `name`.
+fn synchronous_fixture(name: &StandbyName) -> (ReplicationFixture, StoreObservation) {
+    let mut fixture = ReplicationFixture::new(0);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_primary("a", 2, 100, &["b"]);
+    let report = CopyReport { standby_id: name.id, streaming: true, ..standby_report() };
+    fixture.report_position("b", 2, 100, report);
+    let observation = StoreObservation {
+        role: CopyRole::Primary,
+        system_id: "db".to_owned(),
+        position: Some(Position { timeline: 2, offset: 200 }),
+        replicas: [(name.clone(), 200)].into(),
+        synchronous: [name.clone()].into(),
+        ..StoreObservation::default()
+    };
+    (fixture, observation)
+}
+
+#[test]
+fn busy_primary_keeps_its_synchronous_standby() {
+    let (mut fixture, serving) = synchronous_fixture(&parse_name("b"));
+    let busy = StoreObservation { health: StoreHealth::Busy, ..StoreObservation::default() };
+    let mut manager = CopyManager::default();
+    assert_eq!(next_driver_step(&mut fixture, &mut manager, "a", &busy), None);
+    next_driver_step(&mut fixture, &mut manager, "a", &serving);
+    assert_eq!(fixture.evaluate_takeover("b"), Ok(Some(NO_LOSS)));
+}
+
+#[test]
+fn disputed_name_stays_out_of_the_set_after_one_sender_has_left() {
+    for (name, policy, awaited) in [
+        ("b~00000001", NoStandbyPolicy::GoOn, &[][..]),
+        ("b~00000001", NoStandbyPolicy::Wait, &["b", "c"]),
+        ("b", NoStandbyPolicy::GoOn, &[]),
+    ] {
+        let name = parse_name(name);
+        let (mut fixture, mut observation) = synchronous_fixture(&name);
+        let mut manager = CopyManager::default();
+        manager.no_standby_policy = policy;
+        let awaited = CopyStep::SetSynchronous(awaited.iter().copied().map(parse_name).collect());
+        observation.duplicate_replicas.insert(name.clone());
+        for _ in 0..2 {
+            let step = next_driver_step(&mut fixture, &mut manager, "a", &observation);
+            assert_eq!(step.as_ref(), Some(&awaited));
+            assert!(fixture.0.synchronous.is_empty());
+            observation.duplicate_replicas.clear();
+        }
+        let standby_id = name.id.map(|_| StandbyId(2));
+        fixture.report_position(
+            "b",
+            2,
+            200,
+            CopyReport { standby_id, streaming: true, ..standby_report() },
+        );
+        next_driver_step(&mut fixture, &mut manager, "a", &observation);
+        assert!(fixture.0.disputes.is_empty());
+    }
+}
+
+#[test]
+fn only_the_reseed_policy_replaces_a_standby_whose_log_is_gone() {
+    for (policy, expected) in [
+        (RejoinPolicy::Ask, CopyStep::Follow(parse_name("a"))),
+        (RejoinPolicy::Rewind, CopyStep::Follow(parse_name("a"))),
+        (RejoinPolicy::Reseed, CopyStep::Seed(parse_name("a"))),
+    ] {
+        let (mut fixture, primary) = synchronous_fixture(&parse_name("b"));
+        let upstream = Some(parse_name("a"));
+        let standby =
+            StoreObservation { role: CopyRole::Standby, upstream, needs_seed: true, ..primary };
+        let mut manager = CopyManager::default();
+        manager.rejoin_policy = policy;
+        assert_eq!(next_driver_step(&mut fixture, &mut manager, "b", &standby), Some(expected));
+    }
+}
+
+#[test]
+fn paused_copy_is_demoted_but_neither_started_nor_promoted() {
+    let (mut fixture, primary) = synchronous_fixture(&parse_name("b"));
+    let stopped = StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() };
+    let set = |fixture: &mut ReplicationFixture, state| {
+        fixture.apply_with_holder("a", &DataOp::Maintain { copy: parse_name("b"), state })
+    };
+    let step = |fixture: &mut ReplicationFixture, copy, observation| {
+        next_driver_step(fixture, &mut CopyManager::default(), copy, observation)
+    };
+    set(&mut fixture, Maintenance::Restarting).unwrap();
+    set(&mut fixture, Maintenance::Paused).unwrap();
+    let restarted = DataOp::Restarted { copy: parse_name("b"), succeeded: true };
+    fixture.apply_with_holder("a", &restarted).unwrap();
+    assert!(set(&mut fixture, Maintenance::Restarting).is_err());
+    assert_eq!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::Paused));
+    assert!(fixture.promote("b", 2, 100).is_err());
+    assert_eq!(step(&mut fixture, "a", &primary), Some(CopyStep::SetSynchronous([].into())));
+    assert_eq!(step(&mut fixture, "b", &primary), Some(CopyStep::Demote));
+    assert_eq!(step(&mut fixture, "b", &stopped), None);
+    set(&mut fixture, Maintenance::Managed).unwrap();
+    assert_eq!(step(&mut fixture, "b", &stopped), Some(CopyStep::Start));
 }

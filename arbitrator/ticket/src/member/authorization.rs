@@ -107,6 +107,9 @@ impl JoinedState {
                 allow_if(is_site && self.owns_session(from, renew.session).unwrap_or(true))
             }
             Message::Readiness(_) => allow_if(is_site),
+            Message::Progress { copy, mark, .. } => {
+                allow_if(is_site && (mark.is_none() || copy.is_at_site(from)))
+            }
             Message::Signed(signed) => allow_if(match signed.statement {
                 Statement::Vote(vote) => vote.voter == id && signed.signer == id,
                 // The signer need not be the sender, because the leader forwards proofs of
@@ -126,6 +129,7 @@ impl JoinedState {
             | Message::FencePending { .. }
             | Message::Key(_)
             | Message::DiskStalled
+            | Message::RememberedProgress { .. }
             | Message::CommandResult { .. }
             | Message::Hello(_)
             | Message::Founding(_)

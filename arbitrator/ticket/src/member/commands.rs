@@ -126,9 +126,10 @@ impl Member {
         &mut self,
         now: ClockReadings,
         request: RequestId,
-        command: Command,
+        mut command: Command,
     ) {
-        if let Some(outcome) = self.try_decide_locally(now, &command) {
+        let outcome = self.try_decide_locally(now, &command);
+        if let Some(outcome) = outcome.or_else(|| self.absorb_or_stamp_report(now, &mut command)) {
             return self.finish_command(CommandOrigin::Local(request), outcome);
         }
         if self.commands.is_full() {

@@ -19,6 +19,7 @@ mod flush;
 mod forced;
 mod join;
 mod operations;
+mod progress;
 mod receive;
 mod restart;
 mod rollback;
@@ -298,6 +299,7 @@ pub struct Member {
     remote_fencing: RemoteFencing,
     signing: signing::SigningState,
     slow_disk: slow_disk::SlowDiskState,
+    progress: progress::ProgressMemory,
 }
 
 impl Member {
@@ -342,6 +344,7 @@ impl Member {
             remote_fencing: RemoteFencing::default(),
             signing: signing::SigningState::new(scheme),
             slow_disk: slow_disk::SlowDiskState::default(),
+            progress: progress::ProgressMemory::default(),
             settings,
         };
         let newer_counters =
@@ -506,6 +509,7 @@ impl Member {
         }
         self.retry_store_confirmation(now);
         self.handle_slow_disk(now);
+        self.refresh_progress_if_due(now);
         self.yield_leadership_to_arbitrator(now);
         self.run_until_idle(now);
     }

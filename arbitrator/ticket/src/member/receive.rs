@@ -126,6 +126,12 @@ impl Member {
                 self.record_fence_vote_delay(now, id, target, wait);
             }
             Message::DiskStalled => self.record_peer_disk_stall(now, from),
+            Message::Progress { ticket, copy, mark } => {
+                self.handle_progress(from, ticket, copy, mark);
+            }
+            Message::RememberedProgress { ticket, copy, mark } => {
+                self.handle_remembered_progress(from, ticket, &copy, mark);
+            }
             Message::Key(key) => self.handle_key_offer(now, from, id, key),
             Message::Signed(signed) => self.handle_signed_message(now, from, id, signed),
             Message::Command { request, command } => {

@@ -21,6 +21,13 @@ pub enum ReleaseCondition {
 }
 
 impl Registry {
+    pub(crate) fn replication_state_mut(
+        &mut self,
+        ticket: TicketId,
+    ) -> Option<&mut ReplicationState> {
+        self.tickets.get_mut(&ticket)?.data.as_deref_mut()
+    }
+
     pub(super) fn apply_data_op(
         &mut self,
         ticket: TicketId,
@@ -146,6 +153,10 @@ impl Ticket {
         match handover.as_ref().map(|handover| &handover.to) {
             _ if *held != term => ReleaseCondition::Immediate,
             Some(Some(to)) if complete.clone().any(|name| name.is_at_site(to)) => {
+                ReleaseCondition::Immediate
+            }
+            // A stuck primary cannot report its final position, so D2 decides (O2).
+            Some(Some(to)) if data.primary_stuck && self.takeover_loss_at_site(to, &[]).is_ok() => {
                 ReleaseCondition::Immediate
             }
             Some(Some(to)) => ReleaseCondition::AfterSuccessor(to.clone()),

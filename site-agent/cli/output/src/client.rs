@@ -138,7 +138,7 @@ impl Client {
         let mut connection = connect(&self.socket, self.idle_timeout)?;
         // The daemon rejects a partly sent request, so a send error cannot have changed anything.
         connection.send(call).map_err(|e| self.connection_failure(RequestKind::Query, &e))?;
-        let mut progress = ProgressLine::new();
+        let mut progress = ProgressLine::default();
         let response = self.wait_for_response::<C>(&mut connection, kind, timeout, &mut progress);
         progress.clear();
         response
@@ -266,15 +266,16 @@ fn connect(path: &Path, timeout: Duration) -> Result<blocking::Client, Failure> 
 
 /// Shows progress on stderr. On a terminal, one line is rewritten in place. Otherwise each message
 /// gets a line, and repetitions are suppressed.
-struct ProgressLine {
+#[derive(Debug)]
+pub struct ProgressLine {
     is_terminal: bool,
     is_visible: bool,
     last_text_without_countdown: String,
     last_printed_at: Option<Instant>,
 }
 
-impl ProgressLine {
-    fn new() -> Self {
+impl Default for ProgressLine {
+    fn default() -> Self {
         let is_terminal = std::io::stderr().is_terminal();
         Self {
             is_terminal,
@@ -283,8 +284,10 @@ impl ProgressLine {
             last_printed_at: None,
         }
     }
+}
 
-    fn update(&mut self, text: &str) {
+impl ProgressLine {
+    pub fn update(&mut self, text: &str) {
         let text = escape_controls(text);
         if self.is_terminal {
             let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
@@ -308,7 +311,7 @@ impl ProgressLine {
         true
     }
 
-    fn clear(&mut self) {
+    pub fn clear(&mut self) {
         if std::mem::take(&mut self.is_visible) {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }

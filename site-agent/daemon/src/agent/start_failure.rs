@@ -241,6 +241,11 @@ async fn evaluate_handover(
         let sites = sites
             .iter()
             .filter(|s| *s != local_site && member.eligible_session_at(now, ticket, s).is_ok());
+        // A move waits for a copy that lags, but a stuck primary cannot send it the rest (O2).
+        let sites = sites.filter(|site| {
+            cause != HandoverCause::StoreStuck
+                || t.takeover_loss_at_site(site, &registry.voting_site_names()).is_ok()
+        });
         let situation = HandoverInputs {
             cause,
             candidates: sites.map(|site| (site.clone(), site_fitness(t, site))).collect(),

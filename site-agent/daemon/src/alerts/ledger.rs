@@ -45,10 +45,13 @@ pub(super) fn event_for_decision(
         RegistryEvent::Data { event: data_event, .. } => match data_event {
             DataEvent::Promoted { fork, .. } => (Data, "promoted", Some(fork.copy.site()), None),
             DataEvent::Diverged { copy, .. } => (Data, "diverged", Some(copy.site()), None),
+            DataEvent::NameDisputed { copy } => (Data, "name-disputed", Some(copy.site()), None),
+            DataEvent::Stuck { copy } => (Data, "stuck", Some(copy.site()), None),
             DataEvent::Rejoined { copy, .. } => (Data, "rejoined", Some(copy.site()), None),
             DataEvent::LossAccepted { site, .. } => {
                 (Data, "loss-accepted", Some(site.as_str()), None)
             }
+            DataEvent::MaintenanceChanged { copy, .. } => (Data, "set", Some(copy.site()), None),
             DataEvent::Configured { .. } => (Data, "set", None, None),
             DataEvent::Reported => return None,
         },

@@ -100,6 +100,7 @@ impl Handler for RequestContext<'_> {
             ControlOp::Move { name: ticket, to, note, wait_ms } => {
                 let (ticket, to) = (parse_name(&ticket)?, parse_name(&to)?);
                 self.reject_blocked_handover(&ticket, Some(&to), wait_ms).await?;
+                self.prepare_move(&ticket, &to, wait_ms).await?;
                 self.move_ticket(ticket, to, note, wait_ms).await
             }
             ControlOp::ForceMove { name: ticket, to, note, wait_ms } => {
@@ -111,6 +112,10 @@ impl Handler for RequestContext<'_> {
             }
             ControlOp::AcceptLoss { name: ticket, to, amount } => {
                 self.accept_data_loss(parse_name(&ticket)?, parse_name(&to)?, amount).await
+            }
+            ControlOp::ConfigureData { name } => self.configure_data(parse_name(&name)?).await,
+            ControlOp::MaintainCopy { name: ticket, copy, state } => {
+                self.maintain_copy(parse_name(&ticket)?, parse_name(&copy)?, state).await
             }
             ControlOp::Rejoin { name: ticket, how: method } => {
                 self.handle_copy_rejoin(parse_name(&ticket)?, method).await

@@ -6,90 +6,114 @@
 //! the runner.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tierce_config::{Config, DataConfig};
 use tierce_containment::Registry;
+use tierce_driver_protocol::{Action, Peer, Request, Response, StoreSpec, Urgency};
+use tierce_executor::Settings;
 use tierce_executor::tag::TicketProcessTag;
-use tierce_executor::{CgroupPlacement, Executor, Settings};
-use tierce_ticket::data::{CopyRole, CopyStep, RejoinPolicy, StoreObservation};
+use tierce_ticket::data::{CopyRole, CopyStep, RejoinPolicy, StoreHealth, StoreObservation};
+use tierce_ticket::ids::CopyName;
 use tierce_ticket::limits::MAX_SYSTEM_ID_BYTES;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::promotion::ContainmentKey;
 use super::{CopyError, DriverError};
-use crate::handler;
-use crate::limits::{COPY_TASK_START_POLL_INTERVAL, MAX_PENDING_COPY_REQUESTS};
-use crate::processes::{ProcessOwner, SCAN_EXEMPTION_ENV_VAR, executor_settings};
+use crate::limits::{COPY_POLL_INTERVAL, COPY_TASK_START_POLL_INTERVAL, MAX_PENDING_COPY_REQUESTS};
+use crate::processes::{ProcessOwner, executor_settings};
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(clippy::unsafe_derive_deserialize, reason = "only `select!` expands to unsafe code")]
 pub(crate) struct DataDriver {
-    argv: Vec<String>,
-    env: BTreeMap<String, String>,
-    /// Not serialized: addresses may contain passwords, and a resource agent does not need them.
-    #[serde(skip)]
-    copy_addresses: BTreeMap<String, String>,
+    pub(super) store: StoreSpec,
+    pub(super) env: BTreeMap<String, String>,
+    /// A script and a trial have no observer.
+    pub(super) observer_socket: Option<PathBuf>,
     /// Marks the driver's processes, so that a node's guard can find a store that has no cgroup.
     #[serde(skip)]
-    tag: Option<TicketProcessTag>,
+    pub(super) tag: Option<TicketProcessTag>,
     /// Needed to start the server in its cgroup. Not serialized, because the `primary` resource
     /// agent never starts the server.
     #[serde(skip)]
-    executor_settings: Option<Box<Settings>>,
+    pub(super) executor_settings: Option<Box<Settings>>,
     pub(super) registry_key: Option<ContainmentKey>,
+    /// Exists while the copy is a paused primary. The monitors cannot read the ledger.
+    pub(super) pause_marker: PathBuf,
 }
 
 impl DataDriver {
     pub(crate) fn new(config: &Config, ticket: &str, data: &DataConfig) -> Self {
-        let argv = match data.builtin_driver() {
-            Some(driver) => vec!["bash", "-c", driver.script_source, data.driver.as_str()],
-            None => vec![data.driver.as_str()],
+        let local_copy = data.local_copy_name(config).or_else(|| config.site.parse().ok());
+        let addresses =
+            data.sites.iter().filter_map(|(copy, at)| Some((copy.parse().ok()?, at.clone())));
+        let store = StoreSpec {
+            driver: data.driver.to_string(),
+            params: data.params.clone(),
+            local_copy: local_copy.expect("a site's name is a valid name of a copy"),
+            addresses: addresses.collect(),
+            stuck_timeout: data.stuck_timeout(),
+            is_trial: false,
         };
         let mut env = ProcessOwner::from_config(config).ticket_marker_env(ticket);
-        let sites: Vec<&str> = data.sites.keys().map(String::as_str).collect();
         let mut settings = Box::new(executor_settings(config));
         env.insert("PATH".to_owned(), settings.search_path.clone());
-        env.insert("TIERCE_SITES".to_owned(), sites.join(" "));
-        for (name, value) in &data.params {
-            env.insert(format!("TIERCE_PARAM_{}", name.replace('-', "_")), value.clone());
-        }
-        env.extend(
-            data.local_copy_name(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())),
-        );
+        env.insert("TIERCE_SITE".to_owned(), store.local_copy.to_string());
         let node = config.node_settings().map(|node| node.state_dir.display().to_string());
         let tag = node.as_ref().map(|owner| TicketProcessTag::new(owner, ticket));
         settings.process_owner_id = node.unwrap_or(settings.process_owner_id);
-        let registry_key = Registry::is_available().then(|| ContainmentKey {
-            owner: settings.process_owner_id.clone(),
-            ticket: ticket.to_owned(),
-        });
-        let argv = argv.into_iter().map(str::to_owned).collect();
+        let owner = &settings.process_owner_id;
+        let registry_key = Registry::is_available()
+            .then(|| ContainmentKey { owner: owner.clone(), ticket: ticket.to_owned() });
+        // The names could exceed the 107 bytes of a socket's path.
+        let id = BuildHasherDefault::<DefaultHasher>::new().hash_one((owner, ticket)) >> 16;
+        let sockets = if registry_key.is_some() { Path::new("/run/tierce") } else { &config.data };
+        let observer_socket =
+            data.builtin_driver().map(|_| sockets.join(format!("observers/{id:x}")));
+        let pause_marker = sockets.join(format!("{id:x}.paused"));
         Self {
-            argv,
+            store,
             env,
-            copy_addresses: data.sites.clone(),
+            observer_socket,
             tag,
             executor_settings: Some(settings),
             registry_key,
+            pause_marker,
         }
     }
 
-    /// Use this for a trial, whose server must stay out of the real store's cgroup.
-    pub(crate) fn without_containment(self) -> Self {
-        Self { registry_key: None, ..self }
+    /// A trial's server must stay away from the real store's cgroup, unit and observer.
+    pub(crate) fn into_trial(self) -> Self {
+        let store = StoreSpec { is_trial: true, ..self.store };
+        Self { store, registry_key: None, observer_socket: None, ..self }
     }
 
-    /// The list is empty if the driver fails or lacks the optional `processes` action.
-    pub(super) async fn server_pids(&self, time_limit: Duration) -> Vec<i32> {
-        let output =
-            self.run_action("processes", Vec::new(), None, time_limit).await.unwrap_or_default();
-        output.split_whitespace().flat_map(str::parse).collect()
+    pub(crate) fn set_primary_paused(&self, is_paused: bool) {
+        let result = match (is_paused, self.pause_marker.exists()) {
+            (true, false) => std::fs::write(&self.pause_marker, ""),
+            (false, true) => std::fs::remove_file(&self.pause_marker),
+            _ => Ok(()),
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot tell the monitor whether the primary is paused");
+        }
+    }
+
+    pub(super) fn is_script(&self) -> bool {
+        self.store.driver.starts_with('/')
+    }
+
+    /// Returns `None` if the driver fails or lacks the optional `processes` action.
+    pub(super) async fn server_pids(&self, time_limit: Duration) -> Option<Vec<i32>> {
+        match self.call(Action::ListProcesses, time_limit).await {
+            Ok(Response::Processes(pids)) => Some(pids),
+            _ => None,
+        }
     }
 
     pub(crate) fn with_env(mut self, env: BTreeMap<String, String>) -> Self {
@@ -97,125 +121,140 @@ impl DataDriver {
         self
     }
 
-    /// Copies the standby into `dir` for a trial. Returns the driver's output.
+    /// Copies the standby into `dir` for a trial. Returns the paths of the originals.
     pub(crate) async fn create_snapshot(
         &self,
         dir: &Path,
         time_limit: Duration,
-    ) -> Result<String, DriverError> {
-        self.run_action("snapshot", vec![dir.display().to_string()], None, time_limit).await
+    ) -> Result<Vec<PathBuf>, DriverError> {
+        match self.call(Action::Snapshot(dir.into()), time_limit).await? {
+            Response::Paths(paths) => Ok(paths),
+            _ => Err(DriverError::UnexpectedResponse),
+        }
+    }
+
+    /// Lists what cannot work in the store's set-up.
+    pub(crate) async fn check(&self, time_limit: Duration) -> Result<Vec<String>, DriverError> {
+        match self.call(Action::Check, time_limit).await? {
+            Response::Problems(problems) => Ok(problems),
+            _ => Err(DriverError::UnexpectedResponse),
+        }
+    }
+
+    /// Restarts a standby cleanly.
+    pub(crate) async fn restart(&self, time_limit: Duration) -> Result<(), DriverError> {
+        self.call(Action::Restart, time_limit).await.map(drop)
+    }
+
+    /// Restores Tierce's settings of the server (O6). A script has no such action.
+    pub(crate) async fn reconcile(&self, time_limit: Duration) -> Result<(), DriverError> {
+        if self.is_script() {
+            return Ok(());
+        }
+        self.call(Action::Reconcile, time_limit).await.map(drop)
     }
 
     /// Makes this copy the leader of a store that holds its own elections. The copy is not
     /// promoted.
     pub(crate) async fn elect_as_leader(&self, time_limit: Duration) -> Result<(), DriverError> {
-        self.run_action("elect", Vec::new(), None, time_limit).await.map(drop)
+        self.call(Action::Elect, time_limit).await.map(drop)
     }
 
-    /// Runs the `position` action and validates its output.
     pub(crate) async fn observe_store(
         &self,
         time_limit: Duration,
     ) -> Result<StoreObservation, DriverError> {
-        let output = self.run_action("position", Vec::new(), None, time_limit).await?;
-        let observation: StoreObservation = serde_json::from_str(&output)?;
-        let is_running = matches!(observation.role, CopyRole::Primary | CopyRole::Standby);
-        if observation.role == CopyRole::Unknown {
-            Err(DriverError::InconsistentPosition("it has no role"))
-        } else if is_running != observation.position.is_some()
-            || is_running == observation.system_id.is_empty()
-        {
-            Err(DriverError::InconsistentPosition(
-                "a primary or a standby has a system and a position, and no other role",
-            ))
-        } else if observation.system_id.len() > MAX_SYSTEM_ID_BYTES {
-            Err(DriverError::InconsistentPosition("the system id is too long"))
-        } else {
-            Ok(observation)
+        validate_observation(self.call(Action::Observe, time_limit).await?)
+    }
+
+    /// Like `observe_store`, but also keeps the observer running. Only the copy's task calls this,
+    /// so that a store never gets two observers.
+    pub(crate) async fn poll_store(
+        &self,
+        time_limit: Duration,
+    ) -> Result<StoreObservation, DriverError> {
+        let request = self.request(Action::Observe, time_limit);
+        validate_observation(self.send(&Request { may_replace_observer: true, ..request }).await?)
+    }
+
+    /// Observes a promoted store for its monitor. A server that lives but cannot be asked has the
+    /// role `Unknown`, which is no reason to stop it (O1). If even its life is unknown, the monitor
+    /// looks again for a quarter of `time_limit`.
+    pub(crate) async fn monitor_store(
+        &self,
+        time_limit: Duration,
+    ) -> Result<StoreObservation, DriverError> {
+        if self.pause_marker.exists() {
+            // The operator may have stopped the server. Once it runs again, it needs a promotion.
+            let observation = self.observe_store(time_limit / 2).await.ok();
+            return Ok(observation.filter(|found| found.position.is_some()).unwrap_or_default());
+        }
+        let retry_until = Instant::now() + time_limit / 4;
+        loop {
+            let error = match self.observe_store(time_limit / 2).await {
+                Ok(observation) => return Ok(observation),
+                Err(error) => error,
+            };
+            match self.server_pids(time_limit / 8).await {
+                Some(pids) if pids.is_empty() => return Err(error),
+                None if self.is_script() && Instant::now() > retry_until => return Err(error),
+                None if self.is_script() => sleep(COPY_POLL_INTERVAL.min(time_limit / 16)).await,
+                _ => return Ok(StoreObservation::default()),
+            }
         }
     }
 
-    /// Returns the driver's output. Fails for a `Commit` step, which belongs to the ledger.
+    /// Fails for a `Commit` step, which belongs to the ledger.
     pub(crate) async fn run_step(
         &self,
         step: &CopyStep,
         time_limit: Duration,
-    ) -> Result<String, DriverError> {
-        let (action, site, number) = match step {
-            CopyStep::Commit(_) => return Err(DriverError::NotADriverStep),
-            CopyStep::SetSynchronous(sites) => {
-                let sites = sites.iter().map(ToString::to_string).collect();
-                return self.run_action("synchronize", sites, None, time_limit).await;
-            }
-            CopyStep::Start => ("start", None, None),
-            CopyStep::Follow(site) => ("follow", Some(site), None),
-            CopyStep::Detach => ("detach", None, None),
-            CopyStep::SetWriteLimit(offset) => ("limit", None, Some(*offset)),
-            CopyStep::Promote(timeline) => ("promote", None, Some(u64::from(*timeline))),
-            CopyStep::Demote => ("demote", None, None),
-            CopyStep::Rewind { from, shared_offset: shared } => {
-                ("rewind", Some(from), Some(*shared))
-            }
-            CopyStep::Seed(site) => ("seed", Some(site), None),
+    ) -> Result<Response, DriverError> {
+        let peer = |name: &CopyName| match self.store.addresses.get(name) {
+            Some(address) => Ok(Peer { name: name.clone(), address: address.clone() }),
+            None => Err(DriverError::NoAddress(name.clone())),
         };
-        let address = site.map(|site| {
-            let missing = || DriverError::NoAddress(site.clone());
-            self.copy_addresses.get(site.as_str()).ok_or_else(missing)
-        });
-        let arguments = site.map(ToString::to_string).into_iter();
-        let arguments = arguments.chain(number.map(|n| n.to_string())).collect();
-        self.run_action(action, arguments, address.transpose()?, time_limit).await
+        let action = match step {
+            CopyStep::Commit(_) => return Err(DriverError::NotADriverStep),
+            CopyStep::Demote => {
+                self.end_writes(Urgency::Emergency, time_limit).await?;
+                return Ok(Response::Done);
+            }
+            CopyStep::SetSynchronous(names) => Action::Synchronize(names.clone()),
+            CopyStep::Start => Action::Start,
+            CopyStep::Follow(copy) => Action::Follow(peer(copy)?),
+            CopyStep::Rename => Action::Rename,
+            CopyStep::Detach => Action::Detach,
+            CopyStep::Prepare => Action::Prepare,
+            CopyStep::SetWriteLimit(offset) => Action::Limit { offset: *offset },
+            CopyStep::Promote(timeline) => Action::Promote { timeline: *timeline },
+            CopyStep::Rewind { from, shared_offset } => {
+                Action::Rewind { source: peer(from)?, shared_offset: *shared_offset }
+            }
+            CopyStep::Seed(copy) => Action::Seed(peer(copy)?),
+        };
+        self.call(action, time_limit).await
     }
+}
 
-    /// Chooses the cgroup in which `command` runs. Actions that may start the server run in the
-    /// server's cgroup, and only they return a placement.
-    async fn assign_cgroup(
-        &self,
-        action: &str,
-        command: &mut Command,
-        env: &mut BTreeMap<String, String>,
-    ) -> Option<CgroupPlacement> {
-        let replica = self.containment_replica()?;
-        let mut placement = None;
-        if matches!(action, "start" | "rewind" | "seed") {
-            let executor = Executor::new(self.executor_settings.as_deref()?.clone()).ok()?;
-            placement = Some(executor.confine_replica(&replica, command).await?);
-            // Hide the server from searches for the ticket's processes, because a standby must keep
-            // running without the ticket.
-            env.insert(SCAN_EXEMPTION_ENV_VAR.to_owned(), "1".to_owned());
-        } else if action == "promote" || replica.is_muted() {
-            CgroupPlacement::without_scope(&replica.create_control_cgroup().ok()?)
-                .ok()?
-                .apply_to_command(command);
-        }
-        let armed = replica.load_enrollment().and_then(|member| member.cgroup);
-        if let Some(cgroup) = armed.or_else(|| replica.server_cgroup().ok()) {
-            env.insert("TIERCE_CGROUP".to_owned(), cgroup.path().display().to_string());
-        }
-        placement
-    }
-
-    async fn run_action(
-        &self,
-        action: &'static str,
-        arguments: Vec<String>,
-        address: Option<&String>,
-        time_limit: Duration,
-    ) -> Result<String, DriverError> {
-        let mut env = self.env.clone();
-        env.insert("TIERCE_TIMEOUT_MS".to_owned(), time_limit.as_millis().to_string());
-        env.extend(address.map(|address| ("TIERCE_ADDRESS".to_owned(), address.clone())));
-        let arguments = [&self.argv[1..], &[action.to_owned()], &arguments].concat();
-        let mut command = Command::new(&self.argv[0]);
-        let placement = self.assign_cgroup(action, &mut command, &mut env).await;
-        if let Some(tag) = self.tag.filter(|_| placement.is_none()) {
-            tag.apply_to_command(&mut command);
-        }
-        let execution = handler::run_program(command, &arguments, &env);
-        match timeout(time_limit, execution).await {
-            Ok(result) => result.map_err(|error| DriverError::ActionFailed(action, error)),
-            Err(_) => Err(DriverError::Timeout(action, time_limit)),
-        }
+fn validate_observation(response: Response) -> Result<StoreObservation, DriverError> {
+    let Response::Observation(observation) = response else {
+        return Err(DriverError::UnexpectedResponse);
+    };
+    let is_running = matches!(observation.role, CopyRole::Primary | CopyRole::Standby);
+    let should_know_role = matches!(observation.health, StoreHealth::Serving | StoreHealth::Down);
+    if observation.role == CopyRole::Unknown && should_know_role {
+        Err(DriverError::InconsistentPosition("it has no role"))
+    } else if is_running != observation.position.is_some()
+        || is_running == observation.system_id.is_empty()
+    {
+        Err(DriverError::InconsistentPosition(
+            "a primary or a standby has a system and a position, and no other role",
+        ))
+    } else if observation.system_id.len() > MAX_SYSTEM_ID_BYTES {
+        Err(DriverError::InconsistentPosition("the system id is too long"))
+    } else {
+        Ok(*observation)
     }
 }
 
@@ -290,10 +329,64 @@ impl CopyTasks {
 mod tests {
     use super::*;
 
+    /// Installs `script` as a driver. Another process writes the file, because a descriptor that a
+    /// concurrent test inherits would keep it from being executed.
+    fn script_driver(script: &str) -> (DataDriver, tempfile::TempDir) {
+        let dir = tempfile::tempdir_in("/tmp").unwrap();
+        let install = r#"printf '#!/bin/sh\n%s\n' "$0" >driver && chmod 777 . driver"#;
+        let mut shell = std::process::Command::new("sh");
+        assert!(shell.args(["-c", install, script]).current_dir(&dir).status().unwrap().success());
+        let table = format!(
+            "driver = '{0}/driver'\nmax-loss = '0'\nparams.directory = '{0}'",
+            dir.path().display()
+        );
+        let config = Config::parse(crate::VALID_TEST_CONFIG, Path::new("x.toml")).unwrap();
+        (DataDriver::new(&config, "db", &toml::from_str(&table).unwrap()).into_trial(), dir)
+    }
+
     async fn observe_with_script(script: &str) -> Result<StoreObservation, DriverError> {
-        let argv = ["sh", "-c", script, "driver"].map(str::to_owned).to_vec();
-        let driver = DataDriver { argv, ..DataDriver::default() };
-        driver.observe_store(Duration::from_secs(2)).await
+        let time_limit = Duration::from_millis(if script.contains("sleep") { 100 } else { 20_000 });
+        script_driver(script).0.observe_store(time_limit).await
+    }
+
+    #[tokio::test]
+    async fn a_script_is_unprivileged_and_cannot_name_processes_of_root() {
+        let ((driver, _dir), limit) = (script_driver("id -u; echo 1"), Duration::from_secs(20));
+        assert_ne!(driver.check(limit).await.unwrap()[0], "0");
+        assert!(
+            !Registry::is_available() || !driver.server_pids(limit).await.unwrap().contains(&1)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_monitor_tolerates_a_refusal_and_one_failure_but_not_a_dead_server() {
+        let busy = r#"echo '{"health": "busy"}'"#;
+        let fails_once = format!("[ $1 = position ] && ! mkdir $0.failed && {busy}");
+        for (script, passes) in [(busy, true), (&fails_once, true), ("[ $1 = processes ]", false)] {
+            let result = script_driver(script).0.monitor_store(Duration::from_mins(1)).await;
+            assert_eq!(result.is_ok(), passes, "{script}: {result:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_example_of_the_contract_changes_roles() {
+        let page = include_str!("../../../../docs/data-drivers.md");
+        let (driver, _dir) =
+            script_driver(page.split("```").find_map(|b| b.strip_prefix("sh\n")).unwrap());
+        let limit = Duration::from_secs(20);
+        for (step, role, timeline) in [
+            (CopyStep::Start, CopyRole::Standby, 1),
+            (CopyStep::Detach, CopyRole::Standby, 1),
+            (CopyStep::Promote(2), CopyRole::Primary, 2),
+            (CopyStep::Demote, CopyRole::Standby, 2),
+        ] {
+            driver.run_step(&step, limit).await.unwrap();
+            let observation = driver.observe_store(limit).await.unwrap();
+            assert_eq!(
+                (observation.role, observation.position.unwrap().timeline),
+                (role, timeline)
+            );
+        }
     }
 
     #[tokio::test]

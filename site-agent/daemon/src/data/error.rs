@@ -15,8 +15,12 @@ pub(crate) enum DriverError {
     ActionFailed(&'static str, ProgramError),
     #[error("{0} was still running after {1:?}")]
     Timeout(&'static str, Duration),
-    #[error("the driver's answer to position is not valid: {0}")]
-    MalformedPosition(#[from] serde_json::Error),
+    #[error("the driver's answer is not valid: {0}")]
+    MalformedResponse(#[from] serde_json::Error),
+    #[error("the driver's answer does not match the request")]
+    UnexpectedResponse,
+    #[error("{0} failed: {1}")]
+    Refused(&'static str, tierce_driver_protocol::Failure),
     #[error("the driver's answer to position is not valid: {0}")]
     InconsistentPosition(&'static str),
     #[error("[ticket.data.sites] has no address for {0}")]
@@ -50,6 +54,8 @@ pub(crate) enum CopyError {
     NotReady(Duration),
     #[error("the copy has no data")]
     CopyEmpty,
+    #[error("the copy is paused")]
+    Paused,
     #[error("the copy cannot be promoted: its state is {0}")]
     NotPromotable(CopyRole),
     #[error("this copy is the primary; type the command on the other copy's machine")]

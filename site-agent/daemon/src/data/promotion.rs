@@ -8,9 +8,9 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, getpgid};
 use serde::{Deserialize, Serialize};
 use tierce_containment::{Lease, Registry, ReplicaContainment, find_cgroup_root, lacks_bpf};
+use tierce_driver_protocol::{Action, Failure, Urgency};
 use tierce_executor::limits::{CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL};
 use tierce_sys::clock::boottime;
-use tierce_ticket::data::CopyStep;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -60,8 +60,10 @@ impl DataDriver {
         timeline: u32,
         timeout: Duration,
     ) -> Result<(), DriverError> {
+        // The observer refuses this request if a demotion overtakes it, and so lifts the rule.
+        let request = self.request(Action::Promote { timeline }, timeout);
         self.arm_egress_rule(timeout).await?;
-        self.run_step(&CopyStep::Promote(timeline), timeout).await.map(drop)
+        self.send(&request).await.map(drop)
     }
 
     /// Arms the egress rule again if it may not cover the server, as after a restart or promotion
@@ -89,7 +91,7 @@ impl DataDriver {
     async fn arm_egress_rule(&self, timeout: Duration) -> Result<(), DriverError> {
         let Some(key) = &self.registry_key else { return Ok(()) };
         let (replica, ticket) = (key.containment_replica(), &key.ticket);
-        let pids = self.server_pids(timeout).await;
+        let pids = self.server_pids(timeout).await.unwrap_or_default();
         let cgroup = replica.find_server_cgroup(&pids);
         let needs_socket_rule = cgroup.is_none() && supports_egress_rules();
         if let Some(error) =
@@ -104,7 +106,8 @@ impl DataDriver {
         if needs_socket_rule && arm_socket_egress_rules(replica.clone(), pids).await {
             // Arm a second time, because a connection that was accepted just before the first pass
             // may belong to a new process.
-            arm_socket_egress_rules(replica, self.server_pids(timeout).await).await;
+            arm_socket_egress_rules(replica, self.server_pids(timeout).await.unwrap_or_default())
+                .await;
         }
         Ok(())
     }
@@ -119,21 +122,23 @@ impl DataDriver {
         timeout: Duration,
         budget: Duration,
     ) -> Result<(), DriverError> {
-        let Some(key) = &self.registry_key else { return self.run_demote_step(timeout).await };
+        let Some(key) = &self.registry_key else {
+            return self.end_writes(Urgency::Emergency, timeout).await;
+        };
         let replica = key.containment_replica();
         kill_running_promotions(&replica);
         let until_stop = || key.time_until_deadline(|lease| lease.stop_at);
         let remaining_budget =
             || key.time_until_deadline(|lease| lease.egress_cutoff_at).max(budget / 4).min(timeout);
         if replica.load_enrollment().is_none() {
-            self.run_demote_step(timeout).await?;
+            self.end_writes(Urgency::Emergency, timeout).await?;
         } else if replica.is_muted() {
             self.demote_or_kill(&replica, timeout).await?;
         } else if until_stop() <= budget / 8 {
             self.demote_or_kill(&replica, remaining_budget()).await?;
         } else {
             tokio::select! {
-                result = self.run_demote_step(timeout) => result?,
+                result = self.end_writes(Urgency::Planned, timeout) => result?,
                 () = key.wait_until_stop_due() => {
                     self.demote_or_kill(&replica, remaining_budget()).await?;
                 }
@@ -143,6 +148,12 @@ impl DataDriver {
             let _ = spawn_blocking(move || replica.drain_closed_connections(drain_timeout)).await;
         }
         Ok(replica.lift_enforcement()?)
+    }
+
+    /// Like `demote`, but kills the server if need be, even while the lease holds.
+    pub(super) async fn force_demotion(&self, timeout: Duration) -> Result<(), DriverError> {
+        self.end_writes(Urgency::Emergency, timeout).await?;
+        Ok(self.containment_replica().map_or(Ok(()), |replica| replica.lift_enforcement())?)
     }
 
     /// Demotes the store, and kills its cgroup if the driver fails or has used 7/8 of `timeout`.
@@ -161,7 +172,7 @@ impl DataDriver {
         };
         tokio::select! {
             biased;
-            result = self.run_demote_step(timeout) => {
+            result = self.end_writes(Urgency::Emergency, timeout) => {
                 if result.is_ok() || !kill_primary_cgroup(replica) {
                     return result;
                 }
@@ -170,11 +181,29 @@ impl DataDriver {
         }
         let cgroup = replica.server_cgroup()?;
         let _ = spawn_blocking(move || cgroup.wait_until_empty(timeout)).await;
-        self.run_demote_step(timeout).await
+        self.end_writes(Urgency::Emergency, timeout).await
     }
 
-    async fn run_demote_step(&self, timeout: Duration) -> Result<(), DriverError> {
-        self.run_step(&CopyStep::Demote, timeout).await.map(drop)
+    /// Runs the driver's demotion. Root kills the server of a shipped driver if that fails in an
+    /// emergency, or if the store is stuck (O3). The last quarter of `timeout` is for the kill.
+    pub(super) async fn end_writes(
+        &self,
+        urgency: Urgency,
+        timeout: Duration,
+    ) -> Result<(), DriverError> {
+        let may_kill = urgency == Urgency::Emergency && !self.is_script();
+        let time_limit = if may_kill { timeout * 3 / 4 } else { timeout };
+        let Err(error) = self.call(Action::Demote(urgency), time_limit).await else {
+            return Ok(());
+        };
+        if !may_kill && !matches!(error, DriverError::Refused(_, Failure::Stuck)) {
+            return Err(error);
+        }
+        tracing::warn!(%error, "demotion not confirmed; killing the server");
+        if matches!(error, DriverError::Timeout(..)) {
+            self.kill_observer().await; // it may still be in the middle of a promotion
+        }
+        self.call(Action::Kill, timeout).await.map(drop)
     }
 }
 

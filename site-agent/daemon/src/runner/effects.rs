@@ -702,8 +702,14 @@ async fn run_data_primary_action(
 ) -> ResourceActionResult {
     let result = match action {
         Action::Probe | Action::Monitor => {
-            driver.observe_store(timeout).await.map(|permit_request| {
-                if permit_request.role == CopyRole::Primary {
+            let enrollment = driver.containment_replica().and_then(|r| r.load_enrollment());
+            let observation = if action == Action::Monitor || enrollment.is_some() {
+                driver.monitor_store(timeout).await
+            } else {
+                driver.observe_store(timeout).await
+            };
+            observation.map(|observation| {
+                if matches!(observation.role, CopyRole::Primary | CopyRole::Unknown) {
                     ResourceActionResult::Ok
                 } else {
                     ResourceActionResult::NotRunning

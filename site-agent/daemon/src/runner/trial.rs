@@ -160,7 +160,7 @@ impl Trial {
                 }
                 ServiceComponent::DataPrimary(data) => {
                     let driver = DataDriver::new(config, &ticket.name, data)
-                        .without_containment()
+                        .into_trial()
                         .with_env(env.clone());
                     trial.data_store =
                         Some(TrialDataStore { driver, promote_timeout: plan.start_timeout });
@@ -238,13 +238,14 @@ impl TrialDataStore {
         temp_dir: &Path,
     ) -> Result<Vec<PathBuf>, TrialError> {
         let env = [("TMPDIR".to_owned(), temp_dir.display().to_string())];
-        let output =
+        let paths =
             self.driver.clone().with_env(env.into()).create_snapshot(dir, SNAPSHOT_TIMEOUT).await?;
-        let is_copied = |path: &str| path.starts_with('/') && dir.join(&path[1..]).exists();
-        if output.is_empty() || !output.lines().all(is_copied) {
-            return Err(TrialError::InvalidSnapshot(output));
+        let is_copied = |path: &PathBuf| path.strip_prefix("/").is_ok_and(|p| dir.join(p).exists());
+        if paths.is_empty() || !paths.iter().all(is_copied) {
+            let lines: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
+            return Err(TrialError::InvalidSnapshot(lines.join("\n")));
         }
-        Ok(output.lines().map(PathBuf::from).collect())
+        Ok(paths)
     }
 
     /// Starts the copy, and waits until it is a standby.

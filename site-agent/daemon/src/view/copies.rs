@@ -6,12 +6,28 @@ use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::data::{
     CopyReport, CopyRole, Lineage, NoStandbyPolicy, PromotionBlocker, ReplicationState,
+    StoreHealth, WarningKind,
 };
 use tierce_ticket::ids::{CopyName, MemberName};
 use tierce_ticket::registry::{Ownership, Ticket};
 
 use super::AgentSnapshot;
 use super::findings::ticket_finding;
+
+fn paused_finding(ticket: &Ticket, copy: &CopyName, state: CopyState) -> Finding {
+    let name = &ticket.name;
+    let fork = ticket.data.as_ref().and_then(|data| data.latest_fork());
+    let (severity, cause, effect) = match (fork.is_some_and(|fork| fork.copy == *copy), state) {
+        (true, CopyState::Primary) => {
+            (Severity::Degraded, Cause::NoFailover, "Tierce would not restart it")
+        }
+        (true, _) => (Severity::Critical, Cause::NotRunning, "no copy accepts writes"),
+        (false, _) => (Severity::Degraded, Cause::NoFailover, "it would not take over"),
+    };
+    let text = format!("the copy of {name} at {copy} is paused, and {effect}");
+    let next = remedy!("when your work on it is done: {}", Tierce::DataResume(name, copy));
+    ticket_finding(ticket, severity, cause, text, next)
+}
 
 impl AgentSnapshot {
     /// Returns the copy's last report in the ledger. Returns `None` if that report may be stale,
@@ -35,13 +51,21 @@ impl AgentSnapshot {
     }
 
     fn copy_view(&self, ticket: &Ticket, data: &ReplicationState, name: &CopyName) -> CopyView {
-        let mut view =
-            CopyView { site: name.to_string(), unit: data.max_loss.unit(), ..CopyView::default() };
+        let mut view = CopyView {
+            site: name.to_string(),
+            unit: data.max_loss.unit(),
+            health: StoreHealth::Unknown,
+            ..CopyView::default()
+        };
+        view.maintenance = data.maintenance(name);
         let Some(report) = self.current_copy_report(data, name) else {
             "its site has no current report".clone_into(&mut view.detail);
             return view;
         };
+        view.health = report.health;
+        let is_impaired = matches!(report.health, StoreHealth::Busy | StoreHealth::Stuck);
         let takeover_loss = ticket.takeover_loss_of_copy(name, &self.member_state.voting_sites());
+        view.streaming = report.streaming;
         let link = if report.streaming { "streaming" } else { "not streaming" };
         (view.state, view.detail) = match (report.role, data.reported_lineage(name)) {
             (CopyRole::Primary, _) if data.latest_fork().is_some_and(|head| head.copy != *name) => {
@@ -54,7 +78,10 @@ impl AgentSnapshot {
             (CopyRole::Seeding, _) => {
                 (CopyState::Seeding, "it is being copied from the primary".into())
             }
-            (CopyRole::Unknown, _) if report.driver_error.is_none() => {
+            (CopyRole::Unknown, _) if is_impaired && is_serving_primary(ticket, data, name) => {
+                (CopyState::Primary, String::new())
+            }
+            (CopyRole::Unknown, _) if report.driver_error.is_none() && !is_impaired => {
                 (CopyState::Unknown, "its node does not report".to_owned())
             }
             (CopyRole::Unknown, _) => (CopyState::Unknown, String::new()),
@@ -68,6 +95,10 @@ impl AgentSnapshot {
                 let relay = self.relaying_standby(ticket, data, name).filter(|_| report.streaming);
                 let link = relay.map_or(link.to_owned(), |relay| format!("{link} from {relay}"));
                 let state = match takeover_loss {
+                    Err(PromotionBlocker::Paused) if !data.synchronous.contains_key(name) => {
+                        CopyState::Standby
+                    }
+                    Err(PromotionBlocker::Paused) => CopyState::Synchronous,
                     Err(_) if relay.is_some() => CopyState::Standby,
                     Err(_) => CopyState::Lagging,
                     Ok(_) if data.synchronous.contains_key(name) => CopyState::Synchronous,
@@ -91,9 +122,17 @@ impl AgentSnapshot {
                 (CopyState::Diverged, "it belongs to another database".to_owned())
             }
         };
-        if let Some(error) = &report.driver_error {
+        for error in is_impaired
+            .then_some(report.health.word())
+            .into_iter()
+            .chain(report.driver_error.as_deref())
+        {
             let separator = if view.detail.is_empty() { "" } else { "; " };
             view.detail = format!("{}{separator}{error}", view.detail);
+        }
+        if data.is_under_maintenance(name) {
+            let separator = if view.detail.is_empty() { "" } else { "; " };
+            view.detail = format!("{}{separator}{}", view.maintenance, view.detail);
         }
         if let Ok(Some(loss))
         | Err(
@@ -140,8 +179,93 @@ impl AgentSnapshot {
         };
         let names =
             data.copies_at_sites(&ticket.sites_needing_copy(&self.member_state.voting_sites()));
-        let findings = names.iter().filter_map(|copy| self.copy_finding(ticket, data, copy));
-        findings.chain(self.missing_primary_finding(ticket, data)).collect()
+        let findings = names.iter().filter_map(|copy| {
+            self.store_finding(ticket, data, copy).or_else(|| self.copy_finding(ticket, data, copy))
+        });
+        let warnings = names.iter().flat_map(|copy| self.warning_findings(ticket, data, copy));
+        findings.chain(warnings).chain(self.missing_primary_finding(ticket, data)).collect()
+    }
+
+    /// Reports a condition that explains the copy's state better than that state does.
+    fn store_finding(
+        &self,
+        ticket: &Ticket,
+        data: &ReplicationState,
+        copy: &CopyName,
+    ) -> Option<Finding> {
+        let name = &ticket.name;
+        let report = self.current_copy_report(data, copy).filter(|_| !data.is_paused(copy))?;
+        let (cause, problem, next) = match report.health {
+            StoreHealth::Stuck if is_serving_primary(ticket, data, copy) => (
+                Cause::NotRunning,
+                "is stuck: its storage finishes no writes",
+                remedy!("repair the storage; in mode auto, the ticket moves if a standby is fit"),
+            ),
+            StoreHealth::Stuck => (
+                Cause::StandbyUnfit,
+                "is stuck: its storage finishes no writes",
+                remedy!("repair the storage"),
+            ),
+            StoreHealth::Busy => (
+                Cause::Site,
+                "is busy: its server refuses clients or answers late",
+                remedy!("check its connections and its load; Tierce leaves it running"),
+            ),
+            _ if data.disputes.contains_key(copy) && report.position.is_some() => (
+                Cause::NoFailover,
+                "may share its replication name with another server",
+                remedy!("look for a restored backup among the primary's standbys, and stop it"),
+            ),
+            _ if report.needs_seed && data.reported_offset(copy).is_some() => (
+                Cause::StandbyUnfit,
+                "needs log that the primary has discarded",
+                remedy!("at {copy}: {}", Tierce::TicketsReseed(&name)),
+            ),
+            _ if data.copies[copy].is_unverified && report.position.is_some() => (
+                Cause::NoFailover,
+                "may be an old backup: no voter remembers its position",
+                remedy!("start the other copies, so that Tierce can compare them"),
+            ),
+            _ => return None,
+        };
+        let severity =
+            if cause == Cause::NotRunning { Severity::Critical } else { Severity::Degraded };
+        let detail = report.driver_error.as_ref().map(|error| format!("; {error}"));
+        let text = format!("the copy of {name} at {copy} {problem}{}", detail.unwrap_or_default());
+        Some(ticket_finding(ticket, severity, cause, text, next))
+    }
+
+    fn warning_findings(
+        &self,
+        ticket: &Ticket,
+        data: &ReplicationState,
+        copy: &CopyName,
+    ) -> Vec<Finding> {
+        let warnings =
+            self.current_copy_report(data, copy).into_iter().flat_map(|report| &report.warnings);
+        let findings = warnings.map(|(kind, warning)| {
+            let next = match kind {
+                WarningKind::Archive => remedy!("repair the archive; the server's log says why"),
+                WarningKind::Slot => remedy!("check that slot and its consumer at {copy}"),
+                WarningKind::PendingRestart => Tierce::DataRestart(&ticket.name).into(),
+                WarningKind::Other => remedy!("check the server at {copy}"),
+            };
+            let text = format!("the copy of {} at {copy}: {warning}", ticket.name);
+            ticket_finding(ticket, Severity::Degraded, Cause::Site, text, next)
+        });
+        findings.collect()
+    }
+
+    /// Returns the warnings about what a move could leave behind: unarchived log, or slots.
+    pub(super) fn describe_move_risk(&self, ticket: &Ticket) -> Option<String> {
+        let data = ticket.data.as_ref()?;
+        let risks = data.copies.keys().flat_map(|copy| {
+            [WarningKind::Archive, WarningKind::Slot].map(|kind| {
+                let warning = self.current_copy_report(data, copy)?.warnings.get(&kind)?;
+                Some(format!("at {copy}, {warning}"))
+            })
+        });
+        Some(risks.flatten().collect::<Vec<_>>().join("; "))
     }
 
     fn copy_finding(
@@ -176,6 +300,9 @@ impl AgentSnapshot {
                     text,
                     next,
                 ));
+            }
+            _ if data.is_paused(copy_name) => {
+                return Some(paused_finding(ticket, copy_name, state));
             }
             CopyState::Diverged if !is_serving || !has_primary => {
                 (Cause::Diverged, text, remedy!("bring a primary up first: {}", Tierce::Status))
@@ -305,7 +432,7 @@ impl AgentSnapshot {
     /// Describes the loss that a move or a grant to `to` would cause. Returns `None` if the ticket
     /// has no data.
     pub(super) fn describe_data_loss(&self, ticket: &Ticket, to: &MemberName) -> Option<String> {
-        ticket.data.as_ref()?;
+        let data = ticket.data.as_ref()?;
         let loss = match ticket.takeover_loss_at_site(to, &self.member_state.voting_sites()) {
             Ok(Some(loss))
             | Err(
@@ -315,8 +442,16 @@ impl AgentSnapshot {
             Ok(None) | Err(_) => "an unknown amount".to_owned(),
         };
         Some(match ticket.holder() {
-            Some(_) => format!("nothing: the move waits for {to}; a failover would lose {loss}"),
-            None => loss,
+            Some(_) if !data.primary_stuck => {
+                format!("nothing: the move waits for {to}; a failover would lose {loss}")
+            }
+            _ => loss,
         })
     }
+}
+
+fn is_serving_primary(ticket: &Ticket, data: &ReplicationState, copy: &CopyName) -> bool {
+    data.was_promoted_last(copy)
+        && !data.primary_demoted
+        && ticket.holder().is_some_and(|grant| copy.is_at_site(grant.site))
 }

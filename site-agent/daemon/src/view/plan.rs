@@ -51,6 +51,13 @@ impl AgentSnapshot {
                 });
             };
         if let Some(from) = &from {
+            if to.is_some() && ticket.data.is_some() {
+                let basis = "at least; a checkpoint or a lagging standby takes longer";
+                let preparation =
+                    StepEstimate::new(PlanStepKind::Decision, decision.duration * 2, basis);
+                let description = "prepare the database, while clients still write".to_owned();
+                add_step(from.as_str(), description, &preparation, false);
+            }
             let goal = to.map_or("revoke it".to_owned(), |to| format!("hand it over to {to}"));
             add_step(&leader, format!("decide to {goal}"), &decision, false);
             add_step(
@@ -99,6 +106,7 @@ impl AgentSnapshot {
                         .protection_assessment
                         .describe_overlap_risk(site.as_str())
                 })
+                .or_else(|| self.describe_move_risk(ticket))
                 .unwrap_or_default(),
             undo: undo_command(ticket, from.as_ref(), to),
             from: from.map(|f| f.to_string()),

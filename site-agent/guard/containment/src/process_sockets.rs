@@ -1,5 +1,6 @@
 //! Borrows the sockets of another process, through `pidfd_getfd(2)`.
 
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -7,6 +8,24 @@ use std::{fs, io};
 use nix::errno::Errno;
 
 use crate::Error;
+
+/// Ends the network connections of a killed process. While it waits for a frozen disk it cannot
+/// exit, and its clients would wait with it. Listeners and Unix sockets stay, since a supervisor
+/// may share them.
+///
+/// # Errors
+///
+/// Fails if the caller may not trace the process.
+pub fn shut_down_connections(pid: i32) -> Result<(), Error> {
+    for_each_socket(pid, |socket| {
+        if let Ok(stream) = socket.try_clone().map(TcpStream::from)
+            && stream.peer_addr().is_ok()
+        {
+            let _ = stream.shutdown(Shutdown::Both); // the peer may have closed it
+        }
+        Ok(())
+    })
+}
 
 /// Passes a duplicate of each socket to `visit`. A process that exits or a socket that closes
 /// during the scan is not an error.
@@ -51,5 +70,29 @@ fn pidfd_getfd(process: &OwnedFd, target_fd: RawFd) -> nix::Result<OwnedFd> {
     unsafe {
         let fd = libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), target_fd, 0);
         Ok(OwnedFd::from_raw_fd(Errno::result(fd)? as RawFd))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::net::TcpListener;
+    use std::process::Command;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn client_is_released_while_the_process_keeps_its_socket() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        let accepted = OwnedFd::from(listener.accept().unwrap().0);
+        let mut server = Command::new("sleep").arg("60").stdin(accepted).spawn().unwrap();
+        let result =
+            shut_down_connections(server.id().cast_signed()).map(|()| client.read(&mut [0]));
+        server.kill().unwrap();
+        server.wait().unwrap();
+        assert_eq!(result.unwrap().unwrap(), 0);
     }
 }

@@ -1,30 +1,35 @@
 //! Load generator: a client at each site inserts numbered rows and records the acknowledged ones.
 //!
-//! The client implements PostgreSQL's wire protocol in this process, for two reasons. It must see
-//! warnings, because a commit with a warning may not be replicated and so does not count as
-//! acknowledged. It must also outlive the simulated machine, or a power loss would destroy its
-//! latest records.
+//! The clients run in this process. They must outlive the simulated machine, or a power loss would
+//! destroy their latest records.
 //!
-//! The main client uses a Unix socket, so only the server's exit stops it. An optional second
-//! client per site uses the service address like an application, and is also blocked by the gate.
+//! The main client uses a local socket, so no partition stops it. An optional second client per
+//! site uses PostgreSQL's service address like an application, and is also blocked by the gate.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufReader, Read};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use tierce_rig::MonoTime;
-use tierce_rig::net::{Namespace, VirtualNetwork};
+use tierce_rig::net::Namespace;
+use tierce_tests::store_client::{Protocol, StoreConnection};
 use tierce_tests::wait::Wait;
 
 use super::RECOVERY_TIMEOUT;
+use super::downtime::DatabaseCluster;
+use super::store::{Store, TIMELINE_SQL};
+use super::workload::CLIENT_HOST;
 
+/// Takes the place of a site in queries, and stands for the logical subscriber.
+pub(super) const SUBSCRIBER: usize = 2;
+const VALKEY_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6379);
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// An abstract socket is private to its network namespace and unaffected by partitions.
 const POSTGRES_SOCKET_NAME: &str = "pg/.s.PGSQL.5432";
@@ -33,85 +38,43 @@ pub(super) const SERVICE_ADDRESS: SocketAddrV4 =
     SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 54), 5432);
 /// A closed gate sends no TCP reset, so a service client would hang without this timeout. It
 /// exceeds the longest injected freeze, so that a connection survives one.
-const SERVICE_READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// The timeline ID is the first eight hex digits of the current WAL file name.
-const TIMELINE_SQL: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
-/// PostgreSQL's startup message for protocol 3.0. It raises `log_min_messages`, because the failed
-/// writes at the standby would otherwise flood the server's log.
-const STARTUP_MESSAGE: &[u8] = b"\0\x03\0\0user\0postgres\0log_min_messages\0fatal\0\0";
+const SERVICE_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AckedWrite {
     pub(super) key: u64,
     pub(super) site: usize,
     pub(super) timeline: u64,
-    /// The position in PostgreSQL's write-ahead log, in bytes, just after the row was inserted.
+    /// The position in the store's log: see [`Store::parse_position`].
     pub(super) wal_offset: u64,
     pub(super) sent_at: MonoTime,
     pub(super) acked_at: MonoTime,
 }
 
-struct PostgresConnection<S>(BufReader<S>);
+#[derive(Clone)]
+struct Endpoint {
+    store: Store,
+    namespace: Arc<Namespace>,
+    data_dir: PathBuf,
+}
 
-impl PostgresConnection<UnixStream> {
-    fn connect_local(namespace: &Namespace, timeout: Option<Duration>) -> anyhow::Result<Self> {
-        let address = SocketAddr::from_abstract_name(POSTGRES_SOCKET_NAME)?;
-        let stream = namespace.run_inside(|| UnixStream::connect_addr(&address))??;
+impl Endpoint {
+    fn connect_local(&self, timeout: Option<Duration>) -> anyhow::Result<StoreConnection> {
+        let address = match self.store.protocol() {
+            Protocol::Postgresql => SocketAddr::from_abstract_name(POSTGRES_SOCKET_NAME)?,
+            Protocol::Mariadb => SocketAddr::from_pathname(self.data_dir.with_extension("sock"))?,
+            Protocol::Valkey => return self.connect_tcp(VALKEY_ADDRESS),
+        };
+        let stream = self.namespace.run_inside(|| UnixStream::connect_addr(&address))??;
         stream.set_read_timeout(timeout)?;
-        Self::log_in(stream)
+        Ok(StoreConnection::log_in(self.store.protocol(), stream)?)
     }
-}
 
-impl PostgresConnection<TcpStream> {
-    fn connect_service(namespace: &Namespace) -> anyhow::Result<Self> {
-        let stream = namespace.run_inside(|| {
-            TcpStream::connect_timeout(&SERVICE_ADDRESS.into(), 20 * WRITE_INTERVAL)
-        })??;
+    fn connect_tcp(&self, address: SocketAddrV4) -> anyhow::Result<StoreConnection> {
+        let connect = || TcpStream::connect_timeout(&address.into(), 20 * WRITE_INTERVAL);
+        let stream = self.namespace.run_inside(connect)??;
         stream.set_read_timeout(Some(SERVICE_READ_TIMEOUT))?;
-        Self::log_in(stream)
-    }
-}
-
-impl<S: Read + io::Write> PostgresConnection<S> {
-    fn log_in(stream: S) -> anyhow::Result<Self> {
-        let mut connection = Self(BufReader::new(stream));
-        connection
-            .send_and_read_rows(b"", STARTUP_MESSAGE)?
-            .context("the server refuses the connection")?;
-        Ok(connection)
-    }
-
-    /// Returns the values of all rows, flattened, or `None` after an SQL error or warning. Every
-    /// value must be an unsigned integer.
-    fn query(&mut self, sql: &str) -> anyhow::Result<Option<Vec<u64>>> {
-        self.send_and_read_rows(b"Q", format!("{sql}\0").as_bytes())
-    }
-
-    fn send_and_read_rows(&mut self, tag: &[u8], body: &[u8]) -> anyhow::Result<Option<Vec<u64>>> {
-        let length = u32::try_from(body.len() + 4)?.to_be_bytes();
-        self.0.get_mut().write_all(&[tag, &length, body].concat())?;
-        let (mut values, mut succeeded) = (Vec::new(), true);
-        loop {
-            let mut header = [0; 5];
-            self.0.read_exact(&mut header)?;
-            let [tag, length @ ..] = header;
-            let mut body = vec![0; (u32::from_be_bytes(length) as usize).saturating_sub(4)];
-            self.0.read_exact(&mut body)?;
-            match tag {
-                b'Z' => return Ok(succeeded.then_some(values)),
-                b'E' | b'N' => succeeded = false,
-                b'D' => {
-                    let mut rest = body.get(2..).unwrap_or_default();
-                    while let Some((length, tail)) = rest.split_first_chunk() {
-                        let field = tail.split_at_checked(u32::from_be_bytes(*length) as usize);
-                        let Some((value, tail)) = field else { bail!("a value is null") };
-                        values.push(std::str::from_utf8(value)?.parse()?);
-                        rest = tail;
-                    }
-                }
-                _ => {}
-            }
-        }
+        Ok(StoreConnection::log_in(self.store.protocol(), stream)?)
     }
 }
 
@@ -123,21 +86,28 @@ struct WriteLog {
 }
 
 /// Writes at a site until the connection breaks.
-type ClientLoop = fn(usize, &Namespace, &Weak<WriteLog>) -> anyhow::Result<()>;
+type ClientLoop = fn(usize, &Endpoint, &Weak<WriteLog>) -> anyhow::Result<()>;
 
 /// Handle to the client threads of both sites. Dropping it stops them.
 pub(super) struct LoadClients {
-    namespaces: [Arc<Namespace>; 2],
+    /// The two sites, then [`SUBSCRIBER`].
+    endpoints: [Endpoint; 3],
+    pub(super) recovery_timeout: Duration,
     log: Arc<WriteLog>,
 }
 
 impl LoadClients {
     /// Waits until one site accepts writes, creates the table there, and starts the clients.
-    pub(super) fn start(net: &VirtualNetwork) -> anyhow::Result<Self> {
-        let namespaces = [0, 1].map(|site| Arc::clone(net.namespace(site)));
-        let clients = Self { namespaces, log: Arc::default() };
-        let create = |site| clients.query(site, "create table w (key bigint primary key)");
-        poll_until(|| create(0).or_else(|| create(1))).context("no site accepts writes")?;
+    pub(super) fn start(cluster: &dyn DatabaseCluster, store: Store) -> anyhow::Result<Self> {
+        let endpoints = [0, 1, CLIENT_HOST].map(|host| Endpoint {
+            store,
+            namespace: Arc::clone(cluster.net().namespace(host)),
+            data_dir: if host == CLIENT_HOST { PathBuf::new() } else { cluster.data_dir(host) },
+        });
+        let clients = Self { endpoints, recovery_timeout: RECOVERY_TIMEOUT, log: Arc::default() };
+        let create = |site| clients.query(site, store.create_table_query());
+        poll_until(RECOVERY_TIMEOUT, || create(0).or_else(|| create(1)))
+            .with_context(|| format!("no site accepts writes\n{}", cluster.diagnostics()))?;
         clients.spawn_at_each_site(run_local_client);
         Ok(clients)
     }
@@ -153,21 +123,19 @@ impl LoadClients {
     }
 
     fn spawn_at_each_site(&self, client: ClientLoop) {
-        for (site, namespace) in self.namespaces.iter().cloned().enumerate() {
+        for (site, endpoint) in self.endpoints[..SUBSCRIBER].iter().cloned().enumerate() {
             let log = Arc::downgrade(&self.log);
             std::thread::spawn(move || {
-                while client(site, &namespace, &log).is_err() && log.strong_count() > 0 {
+                while client(site, &endpoint, &log).is_err() && log.strong_count() > 0 {
                     sleep(2 * WRITE_INTERVAL);
                 }
             });
         }
     }
 
-    fn query(&self, site: usize, sql: &str) -> Option<Vec<u64>> {
-        PostgresConnection::connect_local(&self.namespaces[site], Some(RECOVERY_TIMEOUT))
-            .ok()?
-            .query(sql)
-            .ok()?
+    fn query(&self, site: usize, text: &str) -> Option<BTreeSet<u64>> {
+        let mut connection = self.endpoints[site].connect_local(Some(RECOVERY_TIMEOUT)).ok()?;
+        connection.query(text).ok()?.ok()?.iter().map(|value| value.parse().ok()).collect()
     }
 
     /// Locks the list of acknowledged writes. The local clients block while the guard is held.
@@ -183,31 +151,22 @@ impl LoadClients {
     }
 
     pub(super) fn site_has_write(&self, site: usize, write: AckedWrite) -> bool {
-        let sql = format!("select key from w where key = {}", write.key);
+        let sql = self.endpoints[site].store.keys_query(write.key, write.key);
         self.query(site, &sql).is_some_and(|keys| !keys.is_empty())
     }
 
     /// `max_key` is inclusive. Returns `None` if the site's server cannot be queried.
     pub(super) fn query_keys(&self, site: usize, max_key: u64) -> Option<BTreeSet<u64>> {
-        self.query(site, &format!("select key from w where key <= {max_key}"))
-            .map(BTreeSet::from_iter)
+        self.query(site, &self.endpoints[site].store.keys_query(0, max_key))
     }
 }
 
-/// Inserts rows over the local socket. Each write also puts 3 kB into the WAL.
-fn run_local_client(
-    site: usize,
-    namespace: &Namespace,
-    log: &Weak<WriteLog>,
-) -> anyhow::Result<()> {
-    let mut connection = PostgresConnection::connect_local(namespace, None)?;
+fn run_local_client(site: usize, endpoint: &Endpoint, log: &Weak<WriteLog>) -> anyhow::Result<()> {
+    let mut connection = endpoint.connect_local(None)?;
     while let Some(log) = log.upgrade() {
         let (key, sent_at) = (log.next_key.fetch_add(1, Ordering::Relaxed), MonoTime::now());
-        let row = connection.query(&format!(
-            "insert into w values ({key}) returning {TIMELINE_SQL},
-                pg_logical_emit_message(true, 'load', repeat('x', 3000)) - '0/0'"
-        ))?;
-        if let Some(&[timeline, offset]) = row.as_deref() {
+        let row = connection.query(&endpoint.store.write_query(key))?.unwrap_or_default();
+        if let Some((timeline, offset)) = endpoint.store.parse_position(&row) {
             let acked_at = MonoTime::now();
             let mut writes = log.local_writes.lock().unwrap_or_else(PoisonError::into_inner);
             writes.push(AckedWrite { key, site, timeline, wal_offset: offset, sent_at, acked_at });
@@ -221,15 +180,16 @@ fn run_local_client(
 /// loss check needs rows to be committed in key order, which a second inserting client would break.
 fn run_service_client(
     site: usize,
-    namespace: &Namespace,
+    endpoint: &Endpoint,
     log: &Weak<WriteLog>,
 ) -> anyhow::Result<()> {
-    let mut connection = PostgresConnection::connect_service(namespace)?;
+    let mut connection = endpoint.connect_tcp(SERVICE_ADDRESS)?;
     let sql =
         format!("select {TIMELINE_SQL}, pg_logical_emit_message(true, 'service', '') - '0/0'");
     while let Some(log) = log.upgrade() {
         let sent_at = MonoTime::now();
-        if let Some(&[timeline, offset]) = connection.query(&sql)?.as_deref() {
+        let row = connection.query(&sql)?.unwrap_or_default();
+        if let Some((timeline, offset)) = endpoint.store.parse_position(&row) {
             let write = AckedWrite {
                 key: 0,
                 site,
@@ -246,9 +206,6 @@ fn run_service_client(
 }
 
 /// Polls only ten times a second, because each connection makes the server fork a backend.
-pub(super) fn poll_until<T>(check: impl FnMut() -> Option<T>) -> Option<T> {
-    Wait::new("the store", RECOVERY_TIMEOUT)
-        .with_interval(10 * WRITE_INTERVAL)
-        .try_until(check)
-        .ok()
+pub(super) fn poll_until<T>(timeout: Duration, check: impl FnMut() -> Option<T>) -> Option<T> {
+    Wait::new("the store", timeout).with_interval(10 * WRITE_INTERVAL).try_until(check).ok()
 }

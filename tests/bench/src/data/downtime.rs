@@ -1,18 +1,21 @@
 //! Measures how long clients cannot write after a power loss and during a planned move.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use tierce_rig::net::VirtualNetwork;
 use tierce_rig::tierce::{LeasePreset, other_site};
-use tierce_rig::{MonoTime, Random};
+use tierce_rig::{Machine, MonoTime};
 
+use super::Options;
 use super::checker::{find_losses, find_split_brain_writes};
 use super::client::{AckedWrite, LoadClients, poll_until};
-use super::patroni::{DEFAULT_TIMING, MIN_TIMING, PatroniCluster, PatroniTiming};
-use super::under_tierce::{TiercePostgres, postgres_store_script};
+use super::product::{Peer, Product};
+use super::store::Store;
+use super::workload::Workload;
 use crate::table::{Table, quantile, to_ms};
 use crate::testbed::Testbed;
 
@@ -25,14 +28,20 @@ pub(super) const MAX_REJOIN_MS: f64 = 10_000.0;
 /// (rule R2), and that wait must not be part of the next measurement.
 const MIN_PAUSE_BEFORE_RUN: Duration = Duration::from_secs(2);
 
-/// A failover manager that runs PostgreSQL at two sites: Tierce or Patroni.
-pub(super) trait PostgresCluster {
+/// A failover manager that runs a database at two sites.
+pub(super) trait DatabaseCluster {
     fn net(&self) -> &VirtualNetwork;
+    fn machine(&self, member: usize) -> &Machine;
+    fn data_dir(&self, site: usize) -> PathBuf;
     /// Returns the primary's site, or `None` unless the manager reports a healthy cluster.
     fn healthy_primary(&mut self) -> Option<usize>;
     fn power_off(&mut self, site: usize);
     fn power_on(&mut self, site: usize) -> anyhow::Result<()>;
     fn switch_over_to(&self, site: usize) -> anyhow::Result<()>;
+    /// The server's own part of the last promotion, if its log is known.
+    fn last_promotion_ms(&self, _site: usize) -> Option<f64> {
+        None
+    }
     /// Status and log tails, for inclusion in error messages.
     fn diagnostics(&self) -> String;
 }
@@ -40,11 +49,11 @@ pub(super) trait PostgresCluster {
 /// Waits until a new write has reached the standby and the manager reports a healthy cluster.
 /// Returns that write, and the time when its timeline was first observed on the standby.
 pub(super) fn wait_for_replication(
-    cluster: &mut impl PostgresCluster,
+    cluster: &mut dyn DatabaseCluster,
     clients: &LoadClients,
 ) -> anyhow::Result<(AckedWrite, MonoTime)> {
     let mut since = BTreeMap::new();
-    let found = poll_until(|| {
+    let found = poll_until(clients.recovery_timeout, || {
         let (from, primary) = (MonoTime::now(), cluster.healthy_primary());
         sleep(Duration::from_millis(50));
         let write =
@@ -68,14 +77,29 @@ struct DowntimeResults {
     split_brain_write_count: usize,
 }
 
-fn measure_downtime<P: PostgresCluster>(
-    mut cluster: P,
-    runs: usize,
-    mut random: Random,
-    max_jitter: Duration,
-    promotion: impl Fn(&P, usize) -> Option<f64>,
-) -> anyhow::Result<DowntimeResults> {
-    let clients = LoadClients::start(cluster.net()).with_context(|| cluster.diagnostics())?;
+/// Fills `results` step by step, so that an error keeps the earlier figures.
+fn measure_downtime(
+    testbed: &Testbed,
+    options: &Options,
+    product: Product,
+    is_large: bool,
+    results: &mut DowntimeResults,
+) -> anyhow::Result<()> {
+    let (runs, mut random, max_jitter) =
+        (options.runs, testbed.seeded_rng(1), product.timer_period());
+    eprintln!("== {}: {runs} moves and {runs} losses of power", product.name());
+    let mut workload =
+        is_large.then(|| Workload::new(Store::Postgresql, options.size)).transpose()?;
+    let settings = workload.as_ref().map(Workload::settings).unwrap_or_default();
+    let cluster = &mut *product.start(testbed, settings)?;
+    let mut clients = LoadClients::start(cluster, Store::Postgresql)?;
+    let mut pause = MIN_PAUSE_BEFORE_RUN;
+    if let Some(workload) = &mut workload {
+        let primary = wait_for_replication(cluster, &clients)?.0.site;
+        workload.start(cluster, primary)?;
+        clients.recovery_timeout = workload.recovery_timeout();
+        pause = Duration::from_secs(options.warm_up_seconds);
+    }
     let count_lost = |last: AckedWrite| -> anyhow::Result<usize> {
         let keys =
             clients.query_keys(last.site, last.key).context("the primary does not answer")?;
@@ -83,132 +107,129 @@ fn measure_downtime<P: PostgresCluster>(
             clients.lock_local_writes().iter().filter(|w| w.key <= last.key).copied().collect();
         Ok(find_losses(&writes, &keys, &[]).iter().map(|loss| loss.write_count).sum())
     };
-    let wait_for_write = |cluster: &P, site, after| {
-        let write = poll_until(|| clients.first_write_after(site, after));
+    let wait_for_write = |cluster: &dyn DatabaseCluster, site, after| {
+        let write = poll_until(clients.recovery_timeout, || clients.first_write_after(site, after));
         write
             .with_context(|| format!("the other site accepts no writes\n{}", cluster.diagnostics()))
     };
-    let mut results = DowntimeResults::default();
-    let mut last = wait_for_replication(&mut cluster, &clients)?.0;
+    let mut last = wait_for_replication(cluster, &clients)?.0;
     for _ in 0..runs {
-        sleep(MIN_PAUSE_BEFORE_RUN + random.duration_up_to(max_jitter));
+        sleep(pause + random.duration_up_to(max_jitter));
         let started_at = MonoTime::now();
         cluster.switch_over_to(other_site(last.site))?;
-        let new = wait_for_write(&cluster, other_site(last.site), started_at)?;
+        let new = wait_for_write(cluster, other_site(last.site), started_at)?;
         let old =
             clients.lock_local_writes().iter().rfind(|write| write.site == last.site).copied();
         results.move_downtimes_ms.extend(old.map(|old| new.acked_at.ms_since(old.acked_at)));
-        last = wait_for_replication(&mut cluster, &clients)?.0;
+        last = wait_for_replication(cluster, &clients)?.0;
     }
     results.writes_lost_in_moves = count_lost(last)?;
     for _ in 0..runs {
-        sleep(MIN_PAUSE_BEFORE_RUN + random.duration_up_to(max_jitter));
+        sleep(pause + random.duration_up_to(max_jitter));
         let started_at = MonoTime::now();
         cluster.power_off(last.site);
-        let new = wait_for_write(&cluster, other_site(last.site), started_at)?;
+        let new = wait_for_write(cluster, other_site(last.site), started_at)?;
         results.takeover_downtimes_ms.push(new.acked_at.ms_since(started_at));
-        results.promotion_ms.extend(promotion(&cluster, new.site));
+        results.promotion_ms.extend(cluster.last_promotion_ms(new.site));
         let booted = MonoTime::now();
         cluster.power_on(last.site)?;
         let rejoined;
-        (last, rejoined) = wait_for_replication(&mut cluster, &clients)?;
+        (last, rejoined) = wait_for_replication(cluster, &clients)?;
         results.rejoin_ms.push(rejoined.ms_since(booted));
     }
     results.writes_lost_in_takeovers = count_lost(last)? - results.writes_lost_in_moves;
     let writes = clients.lock_local_writes().clone();
     results.split_brain_write_count = find_split_brain_writes(&writes, &writes).len();
-    eprintln!("  {results:.0?}");
-    Ok(results)
+    workload.map_or(Ok(()), |workload| workload.run_at_client("report"))
 }
 
-/// Measures Tierce first. Both Patroni configurations then run in parallel, as they mostly wait.
+fn median(values: &[f64]) -> Option<f64> {
+    quantile(values, 0.5)
+}
+
+/// Measures Tierce first. With the small database, the peers then run in parallel, as they mostly
+/// wait. A peer's error leaves its remaining figures empty, which misses the limits based on them.
 pub(super) fn run_downtime_benchmark(
     testbed: &Testbed,
-    runs: usize,
-    with_peer: bool,
+    options: &Options,
+    is_large: bool,
     table: &mut Table,
 ) -> anyhow::Result<()> {
-    let promise = LeasePreset::METRO_FAST.promise;
-    eprintln!("== times: {runs} moves and {runs} losses of power, T = 1 s, max-loss = \"0\"");
-    let ours =
-        TiercePostgres::start(postgres_store_script(), "0", testbed.one_ticket_options("unused"))?;
-    let ours = measure_downtime(
-        ours,
-        runs,
-        testbed.seeded_rng(1),
-        promise,
-        TiercePostgres::last_promotion_ms,
-    )?;
-    let measure_patroni = |timing @ [_, loop_wait, _]: PatroniTiming| {
-        if !with_peer {
-            return Ok(DowntimeResults::default());
-        }
-        eprintln!("== times: Patroni, with ttl, loop_wait and retry_timeout of {timing:?} s");
-        let max_jitter = Duration::from_secs(loop_wait.into());
-        measure_downtime(
-            PatroniCluster::start(testbed, timing)?,
-            runs,
-            testbed.seeded_rng(2),
-            max_jitter,
-            |_, _| None,
-        )
+    let (part, lease) =
+        if is_large { ("large", &LeasePreset::LAN) } else { ("times", &LeasePreset::METRO_FAST) };
+    eprintln!("== {part}: T = {:?}, max-loss = \"0\"", lease.promise);
+    let measure = |product: Product| {
+        let mut results = DowntimeResults::default();
+        let outcome = measure_downtime(testbed, options, product, is_large, &mut results);
+        eprintln!("  {}: {results:.0?}", product.name());
+        (results, outcome)
     };
-    let (defaults, tuned) = std::thread::scope(|scope| {
-        let defaults = scope.spawn(|| measure_patroni(DEFAULT_TIMING));
-        let tuned = measure_patroni(MIN_TIMING);
-        (defaults.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), tuned)
-    });
-    let (defaults, tuned) = (defaults.context("Patroni")?, tuned.context("the tuned Patroni")?);
+    let (ours, outcome) = measure(Product::Tierce(lease));
+    outcome?;
+    add_own_rows(part, &ours, (!is_large).then_some(lease.promise), table);
 
-    let median = |values: &[f64]| quantile(values, 0.5);
-    let promotion = median(&ours.promotion_ms).context("the server's log has no promotion")?;
-    let limit = to_ms(promise) + promotion + TAKEOVER_MARGIN_MS;
-    table.add_min_median_max_rows(
-        "power-off.writes",
-        &ours.takeover_downtimes_ms,
-        &tuned.takeover_downtimes_ms,
-        Some(limit),
-    );
-    table
-        .add_row("power-off.promotion", "ms", promotion, None)
-        .set_note("the server's own part, median");
-    let [takeover, peers] = [&ours, &tuned].map(|results| median(&results.takeover_downtimes_ms));
-    table
-        .add_row("power-off.ten-times-faster", "ms", takeover, peers)
-        .set_limit(peers.map(|ms| ms / 10.0));
-    table
-        .add_row(
-            "power-off.lost",
+    let measure_peer = |peer| (peer, measure(Product::Peer(peer)));
+    let peers: Vec<_> = if is_large {
+        options.selected_peers().map(measure_peer).collect()
+    } else {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = options
+                .selected_peers()
+                .map(|peer| scope.spawn(move || measure_peer(peer)))
+                .collect();
+            threads.into_iter().map(|thread| thread.join().expect("no peer panics")).collect()
+        })
+    };
+    for (peer, (theirs, outcome)) in peers {
+        let name = format!("{part}.{}", peer.name());
+        let mut compare = |figure: &str, ours: &[f64], theirs: &[f64], max_ratio: Option<f64>| {
+            table
+                .add_row(format!("{name}.{figure}"), "ms", median(ours), median(theirs))
+                .set_limit(max_ratio.map(|ratio| ratio * median(theirs).unwrap_or(0.0)))
+                .set_note(format!("medians of {} and {}", ours.len(), theirs.len()));
+        };
+        let ratio = (!is_large && peer == Peer::TunedPatroni).then_some(0.1);
+        compare("power-off", &ours.takeover_downtimes_ms, &theirs.takeover_downtimes_ms, ratio);
+        compare("move", &ours.move_downtimes_ms, &theirs.move_downtimes_ms, Some(1.0));
+        compare("rejoin", &ours.rejoin_ms, &theirs.rejoin_ms, None);
+        let [lost, their_lost] =
+            [&ours, &theirs].map(|r| (r.writes_lost_in_moves + r.writes_lost_in_takeovers) as f64);
+        let row = table.add_row(
+            format!("{name}.lost"),
             "writes",
-            ours.writes_lost_in_takeovers as f64,
-            with_peer.then_some(tuned.writes_lost_in_takeovers as f64),
-        )
-        .set_limit(0.0);
-    table.add_min_median_max_rows(
-        "move.no-writes",
-        &ours.move_downtimes_ms,
-        &tuned.move_downtimes_ms,
-        Some(1_000.0),
-    );
-    let count = |results: &DowntimeResults| results.writes_lost_in_moves as f64;
-    table
-        .add_row("move.lost", "writes", count(&ours), with_peer.then(|| count(&tuned)))
-        .set_limit(0.0);
-    let [longest, peers] = [&ours, &tuned].map(|results| quantile(&results.rejoin_ms, 1.0));
-    table.add_row("rejoin.median", "ms", median(&ours.rejoin_ms), median(&tuned.rejoin_ms));
-    table.add_row("rejoin.max", "ms", longest, peers).set_limit(MAX_REJOIN_MS);
-    let count = |results: &DowntimeResults| results.split_brain_write_count as f64;
-    table
-        .add_row("two-writers", "writes", count(&ours), with_peer.then(|| count(&tuned)))
-        .set_limit(0.0);
-    for (name, ours, defaults) in [
-        ("power-off.writes", &ours.takeover_downtimes_ms, &defaults.takeover_downtimes_ms),
-        ("move.no-writes", &ours.move_downtimes_ms, &defaults.move_downtimes_ms),
-        ("rejoin", &ours.rejoin_ms, &defaults.rejoin_ms),
-    ] {
-        let row =
-            table.add_row(format!("defaults.{name}.median"), "ms", median(ours), median(defaults));
-        row.set_note("the peer has its default times");
+            lost,
+            outcome.is_ok().then_some(their_lost),
+        );
+        if let Err(error) = outcome {
+            eprintln!("error: {name}: {error:#}");
+            row.set_note("the peer has not finished; see stderr");
+        }
     }
     Ok(())
+}
+
+/// The times have limits only if `promise` is given.
+fn add_own_rows(part: &str, ours: &DowntimeResults, promise: Option<Duration>, table: &mut Table) {
+    let promotion = median(&ours.promotion_ms);
+    let takeover_limit =
+        promise.map(|promise| to_ms(promise) + promotion.unwrap_or(0.0) + TAKEOVER_MARGIN_MS);
+    for (figure, samples, limit) in [
+        ("power-off", &ours.takeover_downtimes_ms, takeover_limit),
+        ("move", &ours.move_downtimes_ms, promise.and(Some(1_000.0))),
+    ] {
+        table.add_min_median_max_rows(&format!("{part}.{figure}"), samples, &[], limit);
+    }
+    table
+        .add_row(format!("{part}.promotion"), "ms", promotion, None)
+        .set_note("the server's own part, median");
+    table
+        .add_row(format!("{part}.rejoin.max"), "ms", quantile(&ours.rejoin_ms, 1.0), None)
+        .set_limit(promise.and(Some(MAX_REJOIN_MS)));
+    for (figure, count) in [
+        ("power-off.lost", ours.writes_lost_in_takeovers),
+        ("move.lost", ours.writes_lost_in_moves),
+        ("two-writers", ours.split_brain_write_count),
+    ] {
+        table.add_row(format!("{part}.{figure}"), "writes", count as f64, None).set_limit(0.0);
+    }
 }

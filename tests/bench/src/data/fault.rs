@@ -1,4 +1,4 @@
-//! Random faults for the PostgreSQL benchmark: selection, injection and removal.
+//! Random faults for the database benchmark: selection, injection and removal.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,6 +10,10 @@ use tierce_rig::data_store::{DB_TICKET_NAME, ReplicatedSites};
 use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, other_site};
 use tierce_rig::{Disk, FakeWallClock, FrozenMachine, Random};
 
+use super::downtime::DatabaseCluster as _;
+use super::under_tierce::TierceDatabase;
+
+const SERVER_PROCESSES: [&str; 3] = ["postgres", "mariadbd", "valkey-server"];
 const SECONDS_PER_HOUR: f64 = 3_600.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -18,11 +22,11 @@ pub(super) enum FaultKind {
     KillAgent,
     /// SIGKILL to the guard.
     KillGuard,
-    /// SIGKILL to the postmaster, or to one of its children.
+    /// SIGKILL to the server, or to one of its children.
     KillServer,
     /// SIGSTOP to the agent or the arbitrator.
     FreezeAgent,
-    /// SIGSTOP to all processes of PostgreSQL.
+    /// SIGSTOP to all processes of the server.
     FreezeServer,
     /// All processes of a machine are frozen, the guard included.
     FreezeMachine,
@@ -36,7 +40,7 @@ pub(super) enum FaultKind {
     Restart,
     /// Fill the database disk, and in half of the cases the agent's disk too.
     DiskFull,
-    /// Step the wall clock of the agent and the server by up to an hour, then restore it.
+    /// Step the agent's wall clock by up to an hour, and back. Outside a soak, the server's too.
     ClockJump,
     /// The operator moves the ticket.
     Move,
@@ -129,13 +133,13 @@ impl Fault {
             FaultKind::KillAgent => cluster.kill_daemon(member),
             FaultKind::KillGuard => drop(cluster.kill_guard(member)),
             FaultKind::KillServer => {
-                let processes = postgres_pids(sites, member);
+                let processes = server_pids(sites, member);
                 let child =
                     ((self.random_fraction - 0.5).max(0.0) * 2.0 * processes.len() as f64) as usize;
                 signal_all(processes.get(child), Signal::SIGKILL);
             }
             FaultKind::FreezeAgent => cluster.set_daemon_frozen(member, true)?,
-            FaultKind::FreezeServer => signal_all(&postgres_pids(sites, member), Signal::SIGSTOP),
+            FaultKind::FreezeServer => signal_all(&server_pids(sites, member), Signal::SIGSTOP),
             FaultKind::FreezeMachine => {
                 return Ok(Some(FrozenMachine::freeze(cluster.machine(member))?));
             }
@@ -155,16 +159,17 @@ impl Fault {
     /// Removes only the cause of the fault. The cluster must recover without an operator command.
     pub(super) fn revert(
         &self,
-        sites: &mut ReplicatedSites,
+        database: &mut TierceDatabase,
         clocks: &[FakeWallClock],
     ) -> anyhow::Result<()> {
+        let sites = &mut database.0;
         let (member, cluster) = (self.target_member, &mut sites.cluster);
         match self.kind {
             FaultKind::KillAgent => cluster.start_daemon(member)?,
             // The guard may have killed the daemon in the meantime.
             FaultKind::FreezeAgent => drop(cluster.set_daemon_frozen(member, false)),
-            FaultKind::FreezeServer => signal_all(&postgres_pids(sites, member), Signal::SIGCONT),
-            FaultKind::Power => cluster.power_on(member)?,
+            FaultKind::FreezeServer => signal_all(&server_pids(sites, member), Signal::SIGCONT),
+            FaultKind::Power => database.power_on(member)?,
             FaultKind::DiskFull => self.affected_disks(sites).try_for_each(Disk::remove_filler)?,
             FaultKind::ClockJump => clocks[member].set_offset(0)?,
             _ => {}
@@ -172,12 +177,18 @@ impl Fault {
         Ok(())
     }
 
+    /// Whether this fault alone leaves the primary healthy and with a majority.
+    pub(super) fn spares(&self, primary: usize) -> bool {
+        self.kind == FaultKind::CutSites
+            || self.kind != FaultKind::Move && self.target_member != primary
+    }
+
     pub(super) fn cuts_link(&self, from: usize, to: usize) -> bool {
         match self.kind {
             FaultKind::Cut | FaultKind::Power => {
                 from == self.target_member || to == self.target_member
             }
-            FaultKind::CutSites => from != ARBITRATOR && to != ARBITRATOR,
+            FaultKind::CutSites => from < ARBITRATOR && to < ARBITRATOR,
             _ => false,
         }
     }
@@ -190,9 +201,12 @@ impl Fault {
 }
 
 /// Ordered by age, oldest process first.
-fn postgres_pids(sites: &ReplicatedSites, site: usize) -> Vec<Pid> {
+fn server_pids(sites: &ReplicatedSites, site: usize) -> Vec<Pid> {
     let processes = sites.cluster.machine(site).processes().into_iter();
-    processes.filter(|(_, name)| name == "postgres").map(|(pid, _)| pid).collect()
+    processes
+        .filter(|(_, name)| SERVER_PROCESSES.contains(&name.as_str()))
+        .map(|(pid, _)| pid)
+        .collect()
 }
 
 fn signal_all<'a>(processes: impl IntoIterator<Item = &'a Pid>, signal: Signal) {

@@ -1,38 +1,74 @@
 //! Injects random faults under load. After each round, replication must recover unaided, and the
-//! acknowledged writes are checked against both copies.
+//! acknowledged writes are checked against both copies. A soak adds a workload, and plays one of a
+//! DBA's ordinary events after each round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use clap::ValueEnum as _;
 use tempfile::TempDir;
 use tierce_api::query::GetStatus;
-use tierce_rig::data_store::{PARIS, ROME};
+use tierce_rig::data_store::{DB_TICKET_NAME, PARIS, ROME};
 use tierce_rig::tierce::{self, LeasePreset, MEMBER_NAMES, call_control_socket, other_site};
-use tierce_rig::{FakeWallClock, FrozenMachine, MonoTime, create_temp_dir};
+use tierce_rig::{FakeWallClock, FrozenMachine, MonoTime, Random, create_temp_dir};
 
 use super::Options;
 use super::checker::{DataLoss, LossEstimate, find_losses, find_split_brain_writes};
-use super::client::{AckedWrite, LoadClients, SERVICE_ADDRESS};
-use super::downtime::{MAX_REJOIN_MS, PostgresCluster as _, wait_for_replication};
+use super::client::{AckedWrite, LoadClients, SERVICE_ADDRESS, SUBSCRIBER, poll_until};
+use super::downtime::{DatabaseCluster as _, MAX_REJOIN_MS, wait_for_replication};
 use super::fault::{Fault, FaultKind};
-use super::under_tierce::{TiercePostgres, estimated_loss_bytes, postgres_store_script};
+use super::store::{Store, packaged_postgres_programs};
+use super::under_tierce::{TierceDatabase, estimated_loss_bytes};
+use super::workload::{Workload, WorkloadSize, format_settings};
 use crate::table::{Table, quantile, to_ms};
 use crate::testbed::Testbed;
 
-const LEASE_PRESET: LeasePreset = LeasePreset::THREE_SECONDS;
 /// `max-loss` of the asynchronous runs. The clients write this much in about 15 seconds.
 pub(super) const ASYNC_MAX_LOSS: &str = "4MiB";
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SECOND_FAULT_PROBABILITY: f64 = 0.5;
 
+pub(super) struct Scenario {
+    name: &'static str,
+    store: Store,
+    max_loss: &'static str,
+    lease: LeasePreset,
+    has_guard: bool,
+    workload: Option<WorkloadSize>,
+}
+
+impl Scenario {
+    pub(super) fn small(name: &'static str, max_loss: &'static str) -> Self {
+        let (store, lease) = (Store::Postgresql, LeasePreset::THREE_SECONDS);
+        Self { name, store, max_loss, lease, has_guard: true, workload: None }
+    }
+
+    pub(super) fn soak(store: Store, size: WorkloadSize) -> Self {
+        let max_loss = if store == Store::Valkey { ASYNC_MAX_LOSS } else { "0" };
+        Self {
+            store,
+            lease: LeasePreset::LAN,
+            workload: Some(size),
+            ..Self::small("soak", max_loss)
+        }
+    }
+
+    fn max_rejoin_ms(&self) -> Option<f64> {
+        self.workload.is_none().then_some(MAX_REJOIN_MS)
+    }
+}
+
 #[derive(Debug, Default)]
 struct NemesisStats {
+    event_count: usize,
+    failed_events: usize,
+    stopped_healthy_primaries: usize,
     fault_counts: BTreeMap<FaultKind, usize>,
     acked_write_count: usize,
     losses: Vec<DataLoss>,
@@ -57,9 +93,12 @@ impl NemesisStats {
     }
 }
 
-struct NemesisFixture {
+struct NemesisFixture<'a> {
+    scenario: &'a Scenario,
     clients: LoadClients,
-    database: TiercePostgres,
+    database: TierceDatabase,
+    workload: Option<Workload>,
+    has_subscriber: bool,
     clocks: [FakeWallClock; 2],
     estimate_rx: Receiver<LossEstimate>,
     loss_estimates: Vec<LossEstimate>,
@@ -67,34 +106,46 @@ struct NemesisFixture {
     _dir: TempDir,
 }
 
-impl NemesisFixture {
-    fn start(testbed: &Testbed, max_loss: &str, guarded: bool) -> anyhow::Result<Self> {
+impl<'a> NemesisFixture<'a> {
+    fn start(testbed: &Testbed, scenario: &'a Scenario) -> anyhow::Result<Self> {
         let dir = create_temp_dir("clocks-")?;
         fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
         let clock = |site: usize| FakeWallClock::new(dir.path().join(MEMBER_NAMES[site]));
         let clocks = [clock(PARIS)?, clock(ROME)?];
         write_faketime_wrappers(&clocks[PARIS], dir.path())?;
-        // Use 1 MB WAL segments, because each promotion copies one segment and each rewind copies
-        // all. With the default of 16 MB, frequent promotions would fill the test disks.
-        let programs = dir.path().display();
-        let params = format!(", wal-keep-size = \"16MB\", programs = \"{programs}\"");
-        let store = postgres_store_script()
-            .with_env("INITDB", "--wal-segsize=1")
-            .with_env("PARAMS", &params);
-        // Keep few spare WAL segments, or the server would write into those and never notice a
-        // `DiskFull` fault.
-        let store = store.with_env("SETTING", "min_wal_size=2MB");
-        let store = store.with_env("SERVICE", &SERVICE_ADDRESS.ip().to_string());
+        let store = scenario.store;
+        let mut workload = scenario.workload.map(|size| Workload::new(store, size)).transpose()?;
+        let mut script = store
+            .script()
+            .with_env("STORE", &store.name())
+            .with_env("SERVICE", &SERVICE_ADDRESS.ip().to_string());
+        if let Some(workload) = &workload {
+            script = script
+                .with_env("SETTING", &format_settings(&workload.settings()))
+                .with_env("WORKLOAD", &workload.dir.path().to_string_lossy());
+            script.disk_size_mib = workload.disk_size_mib();
+        } else {
+            // Each promotion copies a WAL segment, so large ones would fill the small disks. With
+            // many spare segments, the server would never notice a `DiskFull` fault.
+            script = script
+                .with_env("INITDB", "--wal-segsize=1")
+                .with_env("PARAMS", ", wal-keep-size = \"16MB\"")
+                .with_env("SETTING", "min_wal_size=2MB");
+            // Only this server gets a fake clock, because libfaketime breaks `archive_command`.
+            script = script.with_env("TIERCE_POSTGRESQL_BIN", &dir.path().to_string_lossy());
+        }
         let options = testbed.one_ticket_options("unused");
         let options = tierce::TwoSiteOptions {
-            lease: LEASE_PRESET,
+            lease: scenario.lease.clone(),
             has_private_disks: true,
-            has_guard: guarded,
+            has_guard: scenario.has_guard,
             ..options
         };
-        let mut database = TiercePostgres::start(store, max_loss, options)?;
-        let clients = LoadClients::start(database.net())?;
-        clients.start_service_clients();
+        let mut database = TierceDatabase::start(store, script, scenario.max_loss, options)?;
+        let mut clients = LoadClients::start(&database, store)?;
+        if store == Store::Postgresql {
+            clients.start_service_clients();
+        }
         let (estimate_tx, estimate_rx) = mpsc::channel();
         for site in [ROME, PARIS] {
             wait_for_replication(&mut database, &clients)?;
@@ -106,8 +157,20 @@ impl NemesisFixture {
                 (database.0.cluster.control_socket(site), estimate_tx.clone());
             std::thread::spawn(move || poll_loss_estimates(site, &socket, &estimate_tx));
         }
+        let has_subscriber = workload.is_some() && store == Store::Postgresql;
+        if let Some(workload) = &mut workload {
+            let primary = wait_for_replication(&mut database, &clients)?.0.site;
+            workload.start(&database, primary)?;
+            clients.recovery_timeout = workload.recovery_timeout();
+            if has_subscriber {
+                workload.run_at_client("subscribe").with_context(|| database.diagnostics())?;
+            }
+        }
         let (last, _) = wait_for_replication(&mut database, &clients)?;
         Ok(Self {
+            scenario,
+            workload,
+            has_subscriber,
             clients,
             database,
             clocks,
@@ -125,6 +188,40 @@ impl NemesisFixture {
         stats: &mut NemesisStats,
     ) -> anyhow::Result<bool> {
         let thawed = self.inject_faults(faults)?;
+        let is_spared = matches!(faults, [fault] if fault.spares(self.last_checked_write.site));
+        self.check_round(thawed, is_spared, stats)
+    }
+
+    fn run_dba_script(&self, site: usize, action: &str) -> anyhow::Result<String> {
+        let role = if site == self.last_checked_write.site { "primary" } else { "standby" };
+        let socket = self.database.0.cluster.control_socket(site);
+        let env = format!("TIERCE_SOCKET={} TICKET={DB_TICKET_NAME} ROLE={role}", socket.display());
+        let line = format!("{env} timeout 600 \"$REPOSITORY/tests/stores/dba.sh\" {action}");
+        Ok(self.database.0.run_shell(site, &line)?)
+    }
+
+    /// Returns the same as [`Self::run_fault_round`].
+    fn run_event_round(&mut self, event: &str, stats: &mut NemesisStats) -> anyhow::Result<bool> {
+        let primary = self.last_checked_write.site;
+        let run = |site| self.run_dba_script(site, event);
+        stats.event_count += 1;
+        if let Err(error) = run(other_site(primary)).and_then(|_| run(primary)) {
+            eprintln!("    THE EVENT HAS FAILED: {error:#}");
+            stats.failed_events += 1;
+        }
+        let lost_before = stats.lost_write_count();
+        let recovered = self.check_round([None; 2], event != "change-limit", stats)?;
+        // An event loses nothing, whatever `max-loss` allows.
+        stats.failed_events += usize::from(stats.lost_write_count() > lost_before);
+        Ok(recovered)
+    }
+
+    fn check_round(
+        &mut self,
+        thawed: [Option<MonoTime>; 2],
+        must_keep_primary: bool,
+        stats: &mut NemesisStats,
+    ) -> anyhow::Result<bool> {
         let ended = MonoTime::now();
         let (last, rejoin_ms, keys) = loop {
             let (last, rejoined) = match wait_for_replication(&mut self.database, &self.clients) {
@@ -148,12 +245,28 @@ impl NemesisFixture {
         };
         eprintln!("    replicating after {rejoin_ms:.0} ms, on timeline {}", last.timeline);
         stats.rejoin_ms.extend((last.site != self.last_checked_write.site).then_some(rejoin_ms));
+        // Even a restart at the same site begins a new timeline.
+        if must_keep_primary && last.timeline != self.last_checked_write.timeline {
+            eprintln!("    A HEALTHY PRIMARY WAS STOPPED");
+            stats.stopped_healthy_primaries += 1;
+        }
+        let is_subscriber_equal = !self.has_subscriber || {
+            let has_caught_up = || self.clients.site_has_write(SUBSCRIBER, last).then_some(());
+            poll_until(self.clients.recovery_timeout, has_caught_up);
+            self.clients.query_keys(SUBSCRIBER, last.key).as_ref() == Some(&keys.0)
+        };
         self.record_lost_and_stale_writes(last, keys, thawed, stats);
+        if !is_subscriber_equal {
+            eprintln!("    MANUAL STEP: the subscriber's rows differ from the primary's");
+            stats.unrecovered_rounds += 1;
+            return Ok(false);
+        }
         stats.rounds_with_failed_start += usize::from(self.database.clear_failed_start());
         // Delete the backups that Tierce has made of the data directory. Tierce never deletes them,
         // and they would fill the small test disks.
         for site in [PARIS, ROME] {
-            self.database.0.run_shell(site, "rm -rf \"$DATA\".saved-*")?;
+            let remove = r#"rm -rf "$DATA".saved-* "$DATA".volume/*.saved-* "$DATA"/*/saved-*"#;
+            self.database.0.run_shell(site, remove)?;
         }
         Ok(true)
     }
@@ -161,7 +274,7 @@ impl NemesisFixture {
     /// Injects and reverts each fault at its scheduled time. Returns, for each site, the time at
     /// which its machine was thawed, or `None` if it was not frozen.
     fn inject_faults(&mut self, faults: &[Fault]) -> anyhow::Result<[Option<MonoTime>; 2]> {
-        let (sites, started_at) = (&mut self.database.0, Instant::now());
+        let (database, started_at) = (&mut self.database, Instant::now());
         let indexed = faults.iter().enumerate();
         let mut events: Vec<_> = indexed
             .flat_map(|(index, f)| [(f.start_offset, index), (f.end_offset, index)])
@@ -174,11 +287,11 @@ impl NemesisFixture {
                 if let Some(FrozenMachine { .. }) = frozen {
                     thawed[faults[index].target_member] = Some(MonoTime::now());
                 }
-                faults[index].revert(sites, &self.clocks)?;
+                faults[index].revert(database, &self.clocks)?;
             } else {
-                active.insert(index, faults[index].inject(sites, &self.clocks)?);
+                active.insert(index, faults[index].inject(&mut database.0, &self.clocks)?);
             }
-            sites.cluster.net().switch().update_rules(|from, to, rule| {
+            database.net().switch().update_rules(|from, to, rule| {
                 rule.is_cut = active.keys().any(|index| faults[*index].cuts_link(from, to));
             });
         }
@@ -206,7 +319,7 @@ impl NemesisFixture {
         // brain.
         let since_thaw = |write: &AckedWrite| {
             let since = write.acked_at.ms_since(thawed[write.site]?);
-            (0.0..to_ms(LEASE_PRESET.promise)).contains(&since).then_some(since)
+            (0.0..to_ms(self.scenario.lease.promise)).contains(&since).then_some(since)
         };
         let mut stale_writes = find_split_brain_writes(&writes, &writes);
         stale_writes.retain(is_new);
@@ -252,29 +365,36 @@ impl NemesisFixture {
             fs::copy(sites.cluster.log_path(member), log_dir.join(format!("{name}.log")))?;
         }
         for site in [PARIS, ROME] {
-            let log = sites.data_dir(site).with_extension("log");
+            let extension = if self.scenario.store == Store::Patroni { "boot.log" } else { "log" };
+            let log = sites.data_dir(site).with_extension(extension);
             fs::copy(log, log_dir.join(format!("{}-server.log", MEMBER_NAMES[site])))?;
+        }
+        if let Some(workload) = self.workload.as_ref().filter(|_| self.has_subscriber) {
+            fs::copy(workload.dir.path().join("subscriber.log"), log_dir.join("subscriber.log"))?;
         }
         fs::write(log_dir.join("status"), self.database.diagnostics())?;
         Ok(log_dir)
     }
 }
 
-/// Tierce's PostgreSQL driver runs with a cleared environment, so a `pg_ctl` wrapper has to pass
-/// the site's fake clock to the server.
+/// Tierce's PostgreSQL driver runs with a cleared environment, so a wrapper has to pass the site's
+/// fake clock to the server. The other programs in `dir` are links.
 fn write_faketime_wrappers(clock: &FakeWallClock, dir: &Path) -> anyhow::Result<()> {
     let settings = clock.faketime_env_vars().into_iter();
     let settings: Vec<_> = settings.map(|(k, v)| format!("{k}={}", v.display())).collect();
     let (settings, dir_path) = (settings.join(" "), dir.display());
-    let clock = format!("{settings} FAKETIME_TIMESTAMP_FILE={dir_path}/$TIERCE_SITE");
-    for (name, line) in [
-        ("pg_ctl", format!("PATH=${{PATH#*:}} exec pg_ctl -p {dir_path}/server")),
-        ("server", format!("{clock} exec postgres")),
-    ] {
-        fs::write(dir.join(name), format!("#!/bin/bash\n{line} \"$@\"\n"))?;
-        fs::set_permissions(dir.join(name), Permissions::from_mode(0o755))?;
+    let programs = std::env::var_os("TIERCE_POSTGRESQL_BIN")
+        .map_or_else(packaged_postgres_programs, |dir| Ok(dir.into()))?;
+    for program in fs::read_dir(&programs)?.flatten().filter(|p| p.file_name() != "postgres") {
+        symlink(program.path(), dir.join(program.file_name()))?;
     }
-    Ok(())
+    let wrapper = format!(
+        "#!/bin/bash\n[[ $* == */rome* ]] && site=rome || site=paris\n\
+         {settings} FAKETIME_TIMESTAMP_FILE={dir_path}/$site exec {}/postgres \"$@\"\n",
+        programs.display()
+    );
+    fs::write(dir.join("postgres"), wrapper)?;
+    Ok(fs::set_permissions(dir.join("postgres"), Permissions::from_mode(0o755))?)
 }
 
 /// Sends the site's loss estimate every `STATUS_POLL_INTERVAL`, until the directory of `socket` is
@@ -296,13 +416,11 @@ fn poll_loss_estimates(site: usize, socket: &Path, estimate_tx: &Sender<LossEsti
 pub(super) fn run_random_faults(
     testbed: &Testbed,
     options: &Options,
-    (name, max_loss): (&str, &str),
+    scenario: &Scenario,
     table: &mut Table,
 ) -> anyhow::Result<()> {
-    eprintln!(
-        "== {name}: random faults, T = {:?}, max-loss = \"{max_loss}\"",
-        LEASE_PRESET.promise
-    );
+    let Scenario { name, store, max_loss, lease: LeasePreset { promise, .. }, .. } = *scenario;
+    eprintln!("== {name}: random faults, {store:?}, T = {promise:?}, max-loss = \"{max_loss}\"");
     let mut kinds = FaultKind::value_variants().to_vec();
     kinds.retain(|kind| options.kinds.is_empty() || options.kinds.contains(kind));
     kinds.retain(|kind| *kind != FaultKind::FreezeMachine || FrozenMachine::is_supported());
@@ -311,35 +429,42 @@ pub(super) fn run_random_faults(
         fault_counts: kinds.iter().map(|kind| (*kind, 0)).collect(),
         ..NemesisStats::default()
     };
-    let (mut random, mut unused_kinds, started_at) =
-        (testbed.seeded_rng(3), Vec::new(), Instant::now());
-    let mut fixture = NemesisFixture::start(testbed, max_loss, true)?;
+    let mut fixture = NemesisFixture::start(testbed, scenario)?;
+    let mut events = options.events.clone();
+    if events.is_empty() {
+        events.extend(fixture.run_dba_script(PARIS, "list")?.split_whitespace().map(str::to_owned));
+    }
+    let (mut random, started_at) = (testbed.seeded_rng(3), Instant::now());
+    let (mut unused_kinds, mut unused_events) = (Vec::new(), Vec::new());
     let count = |stats: &NemesisStats| stats.fault_counts.values().sum::<usize>();
     let count_violations = |t: &NemesisStats| {
-        let slow = t.rejoin_ms.iter().filter(|ms| **ms > MAX_REJOIN_MS).count();
+        let slow = t
+            .rejoin_ms
+            .iter()
+            .filter(|ms| **ms > scenario.max_rejoin_ms().unwrap_or(f64::MAX))
+            .count();
         t.count_losses_over_estimate()
             + t.split_brain_write_count
             + t.split_brain_service_writes
             + t.diverged_rounds
             + t.unrecovered_rounds
             + t.rounds_with_failed_start
+            + t.failed_events
+            + t.stopped_healthy_primaries
             + slow
     };
     while count(&stats) < options.faults
         || stats.fault_counts.values().any(|fired| *fired < options.min_per_kind)
         || started_at.elapsed().as_secs_f64() < options.minutes * 60.0
     {
-        if unused_kinds.is_empty() {
-            unused_kinds.clone_from(&kinds);
-        }
-        let next_kind =
-            unused_kinds.swap_remove((random.fraction() * unused_kinds.len() as f64) as usize);
+        let next_kind = draw_without_replacement(&kinds, &mut unused_kinds, &mut random);
         let random_kind = kinds[(random.fraction() * kinds.len() as f64) as usize];
-        let [first, second] = [next_kind, random_kind].map(|kind| {
-            Fault::random(kind, &mut random, fixture.last_checked_write.site, LEASE_PRESET.promise)
-        });
+        let [first, second] = [next_kind, random_kind]
+            .map(|kind| Fault::random(kind, &mut random, fixture.last_checked_write.site, promise));
         let second = second.delayed_after(&first, random.duration_up_to(first.end_offset));
-        let second = random.chance(SECOND_FAULT_PROBABILITY).then_some(second);
+        // Valkey needs an operator by design if both of its servers lose their memory.
+        let has_second = random.chance(SECOND_FAULT_PROBABILITY) && store != Store::Valkey;
+        let second = has_second.then_some(second);
         let faults: Vec<_> = [first].into_iter().chain(second).collect();
         for fault in &faults {
             *stats.fault_counts.entry(fault.kind).or_default() += 1;
@@ -347,24 +472,39 @@ pub(super) fn run_random_faults(
             eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", started_at.elapsed());
         }
         let before = count_violations(&stats);
-        let recovered = fixture.run_fault_round(&faults, &mut stats)?;
+        let mut recovered = fixture.run_fault_round(&faults, &mut stats)?;
+        if recovered && scenario.workload.is_some() {
+            let event = draw_without_replacement(&events, &mut unused_events, &mut random);
+            eprintln!("  event at {:.0?}: {event}", started_at.elapsed());
+            recovered = fixture.run_event_round(&event, &mut stats)?;
+        }
         if count_violations(&stats) > before {
             eprintln!("    the logs are in {}", fixture.preserve_logs()?.display());
         }
         if !recovered {
             drop(fixture);
-            fixture = NemesisFixture::start(testbed, max_loss, true)?;
+            fixture = NemesisFixture::start(testbed, scenario)?;
         }
     }
+    add_result_rows(scenario, &stats, table);
     anyhow::ensure!(
-        stats.service_address_write_count > 0,
+        store != Store::Postgresql || stats.service_address_write_count > 0,
         "no write has reached the service address"
     );
-    add_result_rows(name, max_loss == "0", &stats, table);
-    Ok(())
+    let Some(workload) = &fixture.workload else { return Ok(()) };
+    workload.run_at_client("report")?;
+    workload.run_at_client("restore").context("restoring the first backup")
 }
 
-fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &mut Table) {
+fn draw_without_replacement<T: Clone>(all: &[T], unused: &mut Vec<T>, random: &mut Random) -> T {
+    if unused.is_empty() {
+        unused.extend_from_slice(all);
+    }
+    unused.swap_remove((random.fraction() * unused.len() as f64) as usize)
+}
+
+fn add_result_rows(scenario: &Scenario, stats: &NemesisStats, table: &mut Table) {
+    let (name, synchronous) = (scenario.name, scenario.max_loss == "0");
     let mut row = |metric: &str, unit, value: f64, limit: Option<f64>, note: String| {
         table
             .add_row(format!("{name}.{metric}"), unit, value, None)
@@ -395,17 +535,24 @@ fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &
     row("two-writers", "writes", stats.split_brain_write_count as f64, zero, none());
     let note =
         format!("of {} acknowledged at the service address", stats.service_address_write_count);
-    row("two-writers.service", "writes", stats.split_brain_service_writes as f64, zero, note);
+    if scenario.store == Store::Postgresql {
+        row("two-writers.service", "writes", stats.split_brain_service_writes as f64, zero, note);
+    }
     let longest = quantile(&stats.overlap_after_thaw_ms, 1.0).unwrap_or(0.0);
     let note =
         format!("longest of {}: a frozen machine kept writing", stats.overlap_after_thaw_ms.len());
     row("two-writers.after-thaw", "ms", longest, zero.filter(|_| synchronous), note);
     row("unequal-copies", "rounds", stats.diverged_rounds as f64, zero, none());
+    row("healthy-primary-stopped", "rounds", stats.stopped_healthy_primaries as f64, zero, none());
+    if scenario.workload.is_some() {
+        let note = format!("of {}", stats.event_count);
+        row("failed-events", "events", stats.failed_events as f64, zero, note);
+    }
     row("manual-steps", "rounds", stats.unrecovered_rounds as f64, zero, none());
     let note = "status kept the finding after the site was ready again".to_owned();
     row("failed-starts", "rounds", stats.rounds_with_failed_start as f64, None, note);
     for (metric, q, limit) in
-        [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, Some(MAX_REJOIN_MS))]
+        [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, scenario.max_rejoin_ms())]
     {
         let note = format!("of {} changes of the site", stats.rejoin_ms.len());
         row(metric, "ms", quantile(&stats.rejoin_ms, q).unwrap_or(0.0), limit, note);
@@ -419,9 +566,10 @@ pub(super) fn run_split_brain_self_test(
     table: &mut Table,
 ) -> anyhow::Result<()> {
     eprintln!("== canary: the primary has no guard, and its agent is killed");
+    let scenario = Scenario { has_guard: false, ..Scenario::small("canary", ASYNC_MAX_LOSS) };
     let (mut fixture, mut stats) =
-        (NemesisFixture::start(testbed, ASYNC_MAX_LOSS, false)?, NemesisStats::default());
-    let (member, start_offset) = (fixture.last_checked_write.site, LEASE_PRESET.promise);
+        (NemesisFixture::start(testbed, &scenario)?, NemesisStats::default());
+    let (member, start_offset) = (fixture.last_checked_write.site, scenario.lease.promise);
     let fault = Fault {
         kind: FaultKind::KillAgent,
         target_member: member,
@@ -429,14 +577,16 @@ pub(super) fn run_split_brain_self_test(
         end_offset: 8 * start_offset,
         random_fraction: 0.0,
     };
-    fixture.run_fault_round(&[fault], &mut stats)?;
+    let thawed = fixture.inject_faults(&[fault])?;
+    fixture.check_round(thawed, true, &mut stats)?;
     let detections = [
         stats.lost_write_count(),
         stats.count_losses_over_estimate(),
         stats.split_brain_write_count,
+        stats.stopped_healthy_primaries,
     ];
     let undetected = detections.iter().filter(|count| **count == 0).count();
-    let [lost, beyond, split_brain] = detections;
+    let [lost, beyond, split_brain, _] = detections;
     let note =
         format!("seen: {lost} writes lost, {beyond} beyond the bound, {split_brain} too late");
     table.add_row("canary.unseen", "kinds", undetected as f64, None).set_limit(0.0).set_note(note);

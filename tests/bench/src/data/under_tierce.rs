@@ -1,25 +1,23 @@
-//! Runs PostgreSQL at two sites under Tierce's `postgresql` data driver, as the benchmark's
-//! counterpart to the Patroni cluster.
+//! Runs a store at two sites under Tierce.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use tierce_api::control::{CopyState, CopyView, Health, StatusView, TicketView};
 use tierce_rig::data_store::{DB_TICKET_NAME, PARIS, ROME, ReplicatedSites, StoreScript};
 use tierce_rig::net::VirtualNetwork;
 use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteOptions, other_site};
-use tierce_rig::{MonoTime, monotonic_from_rfc3339};
+use tierce_rig::{Machine, MonoTime, monotonic_from_rfc3339};
 
+use super::RECOVERY_TIMEOUT;
 use super::client::poll_until;
-use super::downtime::PostgresCluster;
+use super::downtime::DatabaseCluster;
+use super::store::Store;
+use super::workload::link_tablespace_volume;
 
 const FAILED_START_FINDING_TEXT: &str = "the last time";
 
-pub(super) struct TiercePostgres(pub(super) ReplicatedSites);
-
-pub(super) fn postgres_store_script() -> StoreScript {
-    StoreScript::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), "postgresql")
-}
+pub(super) struct TierceDatabase(pub(super) ReplicatedSites);
 
 /// The data that a failover to `site` would lose. `None` while `site` holds the ticket.
 pub(super) fn estimated_loss_bytes(status: &StatusView, site: usize) -> Option<u64> {
@@ -28,36 +26,32 @@ pub(super) fn estimated_loss_bytes(status: &StatusView, site: usize) -> Option<u
     ticket.copies.get(site)?.loss
 }
 
-impl TiercePostgres {
-    /// Paris starts with the database and is granted the ticket. Rome starts empty.
+impl TierceDatabase {
+    /// Paris starts with the database and is granted the ticket.
     pub(super) fn start(
-        store: StoreScript,
+        store: Store,
+        script: StoreScript,
         max_loss: &str,
         options: TwoSiteOptions,
     ) -> anyhow::Result<Self> {
-        let settings = format!("max-loss = \"{max_loss}\"\nrejoin = \"rewind\"");
-        let database = Self(ReplicatedSites::start(store, &settings, options)?);
+        let about = if max_loss == "0" { "" } else { "about " };
+        let rejoin = if store == Store::Valkey { "reseed" } else { "rewind" };
+        // Patroni has made rome's copy by itself.
+        let rome = if store == Store::Patroni { CopyState::Standby } else { CopyState::Empty };
+        let options = TwoSiteOptions { has_outsider_host: true, ..options };
+        let settings = format!("max-loss = \"{about}{max_loss}\"\nrejoin = \"{rejoin}\"");
+        let database = Self(ReplicatedSites::start(script, &settings, options)?);
+        for site in [PARIS, ROME] {
+            link_tablespace_volume(database.machine(site), &database.data_dir(site))?;
+        }
         let ready = || {
             let status = database.0.cluster.status(PARIS)?;
-            copy_states(&status)?.eq(&[CopyState::Standby, CopyState::Empty]).then_some(())
+            copy_states(&status)?.eq(&[CopyState::Standby, rome]).then_some(())
         };
-        poll_until(ready)
+        poll_until(RECOVERY_TIMEOUT, ready)
             .with_context(|| format!("the copies do not report\n{}", database.diagnostics()))?;
         database.0.cluster.grant(DB_TICKET_NAME, PARIS)?;
         Ok(database)
-    }
-
-    /// Read from PostgreSQL's log, so it excludes the time that Tierce takes.
-    pub(super) fn last_promotion_ms(&self, site: usize) -> Option<f64> {
-        let log = std::fs::read_to_string(self.0.data_dir(site).with_extension("log")).ok()?;
-        let last_logged_at = |message: &str| -> Option<MonoTime> {
-            let mut fields = log.lines().rfind(|line| line.contains(message))?.split(' ');
-            monotonic_from_rfc3339(&format!("{}T{}Z", fields.next()?, fields.next()?))
-        };
-        Some(
-            last_logged_at("archive recovery complete")?
-                .ms_since(last_logged_at("received promote request")?),
-        )
     }
 
     /// Returns `true` if the status had a failed-start finding and `tickets resume` was run.
@@ -90,9 +84,17 @@ fn copy_states(status: &StatusView) -> Option<Vec<CopyState>> {
     Some(status.tickets.first()?.copies.iter().map(|copy: &CopyView| copy.state).collect())
 }
 
-impl PostgresCluster for TiercePostgres {
+impl DatabaseCluster for TierceDatabase {
     fn net(&self) -> &VirtualNetwork {
         self.0.cluster.net()
+    }
+
+    fn machine(&self, member: usize) -> &Machine {
+        self.0.cluster.machine(member)
+    }
+
+    fn data_dir(&self, site: usize) -> PathBuf {
+        self.0.data_dir(site)
     }
 
     fn healthy_primary(&mut self) -> Option<usize> {
@@ -117,11 +119,28 @@ impl PostgresCluster for TiercePostgres {
     }
 
     fn power_on(&mut self, site: usize) -> anyhow::Result<()> {
-        Ok(self.0.cluster.power_on(site)?)
+        self.0.cluster.boot_without_daemon(site)?;
+        if site != ARBITRATOR {
+            link_tablespace_volume(self.machine(site), &self.data_dir(site))?;
+            self.0.boot_store(site)?;
+        }
+        Ok(self.0.cluster.start_daemon(site)?)
     }
 
     fn switch_over_to(&self, site: usize) -> anyhow::Result<()> {
         Ok(self.0.cluster.move_ticket(DB_TICKET_NAME, site).map(drop)?)
+    }
+
+    fn last_promotion_ms(&self, site: usize) -> Option<f64> {
+        let log = std::fs::read_to_string(self.0.data_dir(site).with_extension("log")).ok()?;
+        let last_logged_at = |message: &str| -> Option<MonoTime> {
+            let mut fields = log.lines().rfind(|line| line.contains(message))?.split(' ');
+            monotonic_from_rfc3339(&format!("{}T{}Z", fields.next()?, fields.next()?))
+        };
+        Some(
+            last_logged_at("archive recovery complete")?
+                .ms_since(last_logged_at("received promote request")?),
+        )
     }
 
     fn diagnostics(&self) -> String {

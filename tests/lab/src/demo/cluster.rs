@@ -42,8 +42,8 @@ pub(super) const ROUTE_PREFIX: &str = "192.0.2.10/32";
 pub(super) const ROUTE_COLLECTOR_ASN: u32 = 64_512;
 /// Cleanup recognizes the demo's processes by one of these first arguments. `serve` is the built-in
 /// store.
-const DEMO_PROCESS_SUBCOMMANDS: [&str; 5] =
-    ["agent", "arbitrator", "guard", "demo-service", "serve"];
+const DEMO_PROCESS_SUBCOMMANDS: [&str; 6] =
+    ["agent", "observe", "arbitrator", "guard", "demo-service", "serve"];
 /// The reaper process is given a path that ends in this name or in `KEEP_DIR_MARKER`. The name
 /// tells it whether to remove the demo's directory.
 const REMOVE_DIR_MARKER: &str = "tidy";
@@ -523,8 +523,14 @@ fn kill_demo_processes(dir: &Path, owner: u32) {
     for site in SITES {
         let registry = Registry::new(&dir.join(site).to_string_lossy());
         let _ = registry.purge(); // the registry exists only under root
-        ReplicaContainment::for_ticket_store(registry, &format!("{TICKET_NAME_PREFIX}-{owner}"))
-            .remove_cgroups();
+        let store = ReplicaContainment::for_ticket_store(
+            registry,
+            &format!("{TICKET_NAME_PREFIX}-{owner}"),
+        );
+        if let Ok(observer) = store.control_cgroup() {
+            let _ = observer.kill().and_then(|()| observer.wait_until_empty(SHUTDOWN_TIMEOUT));
+        }
+        store.remove_cgroups();
     }
 }
 

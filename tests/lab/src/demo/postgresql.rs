@@ -31,6 +31,11 @@ impl PostgresqlServers {
         let missing = "PostgreSQL is not installed; install it (apt-get install postgresql), or \
                        leave --data out";
         let bin_dir = find_bin_dir().ok_or_else(|| DemoError(missing.to_owned()))?;
+        if !std::env::current_exe().is_ok_and(|lab| lab.with_file_name("tierce-driver").exists()) {
+            let missing = "tierce-driver is not beside this program; build it with the same \
+                           profile (cargo build --profile demo --bin tierce-driver)";
+            return Err(DemoError(missing.to_owned()));
+        }
         // PostgreSQL refuses to run as root.
         let user = if geteuid().is_root() {
             User::from_name("postgres")

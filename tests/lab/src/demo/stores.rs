@@ -98,7 +98,8 @@ impl SiteStores {
             )
         } else {
             let file = toml_quote(&self.dir.join(format!("{}.records", SITES[site])));
-            let params = format!("file = {file}, listen = \"{}\"", self.listen_addrs[site]);
+            let params =
+                format!("user = \"root\", file = {file}, listen = \"{}\"", self.listen_addrs[site]);
             (self.dir.join(DRIVER_NAME), params, peer.to_string())
         };
         let bytes = self.max_lost_records * RECORD_BYTES;

@@ -11,7 +11,7 @@
 //! [ticket.data]
 //! driver = "/tmp/demo/demo-store"
 //! max-loss = "16KiB"
-//! params = { file = "/tmp/demo/paris.records", listen = "10.0.0.1:7000" }
+//! params = { user = "root", file = "/tmp/demo/paris.records", listen = "10.0.0.1:7000" }
 //! sites = { rome = "10.0.0.2:7000" }
 //! ```
 //!

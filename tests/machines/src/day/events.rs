@@ -1,9 +1,9 @@
-//! The operational events and their budgets. Every event can run on every setup.
+//! The operational events and their budgets. Each runs on all of `CLUSTER_SETUPS`.
 
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::cost::MaxEventCost;
 use super::service::ServiceClient;
@@ -18,7 +18,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For events that clients should not notice. The two seconds of outage allow for the load of the
 /// test host.
-const NO_IMPACT_BUDGET: MaxEventCost = MaxEventCost {
+pub(super) const NO_IMPACT_BUDGET: MaxEventCost = MaxEventCost {
     outage: Duration::from_secs(2),
     restarts: 0,
     overlap: None,
@@ -138,7 +138,8 @@ fn move_with_busy_client(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> 
 
 /// Suspends one process that the service's shutdown waits for. The other processes keep serving.
 fn move_with_slow_stop(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
-    let process = cluster.setup.service.shutdown_process_pattern();
+    let process =
+        cluster.setup.service.shutdown_process_pattern().context("the service has one process")?;
     let pid = holder.run_logged(&format!("pgrep -f '^{process}'"))?;
     holder.run_logged(&format!("kill -STOP {pid}"))?;
     scope(|scope| {
@@ -192,7 +193,7 @@ fn upgrade_tierce(cluster: &Cluster<'_>, machine: &Machine) -> Result<()> {
 }
 
 fn upgrade_service(cluster: &Cluster<'_>, _: &Machine) -> Result<()> {
-    let package = cluster.setup.service.package_name();
+    let package = cluster.setup.service.package_name().context("the image lacks the package")?;
     run_on_servers_and_await_monitor(
         cluster,
         &format!("DEBIAN_FRONTEND=noninteractive dpkg -i /opt/{package}_*.deb"),

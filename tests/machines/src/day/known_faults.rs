@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::cost::{CostViolation, EventCost, MaxEventCost};
-use super::events::{MONITOR_RECOVERY_BUDGET, OperationalEvent, RESTART_BUDGET};
+use super::events::{MONITOR_RECOVERY_BUDGET, OperationalEvent};
 
 struct KnownFault {
     setups: &'static [&'static str],
@@ -14,20 +14,12 @@ struct KnownFault {
     cause: &'static str,
 }
 
-const KNOWN_FAULTS: &[KnownFault] = &[
-    KnownFault {
-        setups: &["database"],
-        events: &["reboot-others", "reboot-holder"],
-        max_cost: MaxEventCost { command_may_fail: true, ..RESTART_BUDGET },
-        cause: "nothing stops a standby server, so it can block the shutdown for 90 s",
-    },
-    KnownFault {
-        setups: &["nodes"],
-        events: &["reload-network"],
-        max_cost: MONITOR_RECOVERY_BUDGET,
-        cause: "networkd removes the service address, and only the next monitor repairs it",
-    },
-];
+const KNOWN_FAULTS: &[KnownFault] = &[KnownFault {
+    setups: &["nodes"],
+    events: &["reload-network"],
+    max_cost: MONITOR_RECOVERY_BUDGET,
+    cause: "networkd removes the service address, and only the next monitor repairs it",
+}];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CostVerdict {

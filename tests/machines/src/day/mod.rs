@@ -2,6 +2,7 @@
 //! their impact on the service.
 
 mod cost;
+mod dba;
 mod events;
 mod known_faults;
 mod service;
@@ -15,7 +16,7 @@ use tierce_tests::random::Random;
 
 use self::events::{OPERATIONAL_EVENTS, OperationalEvent};
 use self::known_faults::CostVerdict;
-use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup};
+use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup, STORE_SETUPS};
 use self::witness::ClusterWitness;
 use crate::find_by_name;
 use crate::machine::{InitSystem, script_path};
@@ -30,6 +31,9 @@ const RANDOM_EVENT_COUNT: usize = 25;
 pub(crate) struct Options {
     /// Names of set-ups. The default is all of them.
     setups: Vec<String>,
+    /// Plays a DBA's events. Name some of the set-ups database, patroni, mariadb and valkey.
+    #[arg(long, requires = "setups")]
+    dba: bool,
     /// Plays only these events, in this order.
     #[arg(long, value_delimiter = ',')]
     events: Vec<String>,
@@ -42,22 +46,27 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    fn available_setups(&self) -> &'static [ClusterSetup] {
+        if self.dba { STORE_SETUPS } else { CLUSTER_SETUPS }
+    }
+
     /// Validates the options, and returns the selected set-ups.
     pub(crate) fn setup_names(&self) -> Result<Vec<&'static str>> {
         self.build_event_sequence()?;
-        Ok(select_named_or_all(CLUSTER_SETUPS, &self.setups, |s| s.name)?
+        Ok(select_named_or_all(self.available_setups(), &self.setups, |s| s.name)?
             .iter()
             .map(|s| s.name)
             .collect())
     }
 
     fn build_event_sequence(&self) -> Result<Vec<&'static OperationalEvent>> {
-        let selected = select_named_or_all(OPERATIONAL_EVENTS, &self.events, |event| event.name)?;
+        let events = if self.dba { dba::all_events() } else { OPERATIONAL_EVENTS.iter().collect() };
+        let selected = select_named_or_all(&events, &self.events, |event| event.name)?;
         let mut schedule = selected.repeat(self.count);
         if let Some(mut random) = self.seed.map(Random::new) {
             schedule.extend((0..RANDOM_EVENT_COUNT).map(|_| random.pick(&selected)));
         }
-        Ok(schedule)
+        Ok(schedule.into_iter().copied().collect())
     }
 }
 
@@ -79,16 +88,18 @@ pub(crate) fn run_events_on_setup(
     name: &str,
     options: &Options,
 ) -> Result<()> {
-    let setup: &ClusterSetup = find_by_name(CLUSTER_SETUPS, name, |setup| setup.name)?;
-    let mut page = RunnableDocPage::load(&[setup.page_path])?;
+    let setup: &ClusterSetup = find_by_name(options.available_setups(), name, |setup| setup.name)?;
+    let mut page = RunnableDocPage::load(setup.page_paths)?;
     let teardown =
         page.command_blocks.iter().position(|block| block.commands.contains("tickets revoke"));
     page.command_blocks.truncate(teardown.unwrap_or(usize::MAX));
     let testbed = Testbed::boot(paths, &page, InitSystem::Systemd)?;
     let cluster = Cluster::new(setup, &testbed)?;
-    let preparation = fs::read_to_string(script_path(setup.service.setup_script_name()))?;
-    for server in &cluster.servers {
-        server.run_shell(&preparation)?;
+    if let Some(script) = setup.service.setup_script_name() {
+        let preparation = fs::read_to_string(script_path(script))?;
+        for server in &cluster.servers {
+            server.run_shell(&preparation)?;
+        }
     }
     testbed.run_page(&page)?;
     testbed.power_on()?;

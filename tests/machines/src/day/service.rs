@@ -5,7 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
+use tierce_tests::store_client::{Protocol, StoreConnection, find_info_field};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -16,36 +17,46 @@ pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum ServiceKind {
     Nginx,
     Postgresql,
+    Patroni,
+    Mariadb,
+    Valkey,
 }
 
 impl ServiceKind {
-    pub(super) fn setup_script_name(self) -> &'static str {
+    /// The script that prepares each server before the page runs.
+    pub(super) fn setup_script_name(self) -> Option<&'static str> {
         match self {
-            Self::Nginx => "nginx.sh",
-            Self::Postgresql => "postgresql.sh",
+            Self::Nginx => Some("nginx.sh"),
+            Self::Postgresql => Some("postgresql.sh"),
+            Self::Patroni | Self::Mariadb | Self::Valkey => None,
         }
     }
 
-    pub(super) fn package_name(self) -> &'static str {
+    /// Returns `None` unless the image keeps the package's file.
+    pub(super) fn package_name(self) -> Option<&'static str> {
         match self {
-            Self::Nginx => "nginx",
-            Self::Postgresql => "postgresql-17",
+            Self::Nginx => Some("nginx"),
+            Self::Postgresql | Self::Patroni => Some("postgresql-17"),
+            Self::Mariadb | Self::Valkey => None,
         }
     }
 
     pub(super) fn process_name(self) -> &'static str {
         match self {
             Self::Nginx => "nginx",
-            Self::Postgresql => "postgres",
+            Self::Postgresql | Self::Patroni => "postgres",
+            Self::Mariadb => "mariadbd",
+            Self::Valkey => "valkey-server",
         }
     }
 
-    /// Returns a `pgrep -f` pattern for a process without which the service cannot shut down
-    /// cleanly.
-    pub(super) fn shutdown_process_pattern(self) -> &'static str {
+    /// Returns a `pgrep -f` pattern for a process without which the service still serves, but
+    /// cannot shut down cleanly.
+    pub(super) fn shutdown_process_pattern(self) -> Option<&'static str> {
         match self {
-            Self::Nginx => "nginx: master",
-            Self::Postgresql => "postgres: .*checkpointer",
+            Self::Nginx => Some("nginx: master"),
+            Self::Postgresql | Self::Patroni => Some("postgres: .*checkpointer"),
+            Self::Mariadb | Self::Valkey => None,
         }
     }
 
@@ -66,9 +77,10 @@ impl ServiceKind {
                 };
                 Ok(PendingRequests::PartialHttp((0..count).map(begin).collect::<Result<_>>()?))
             }
-            Self::Postgresql => {
+            Self::Postgresql | Self::Patroni | Self::Mariadb | Self::Valkey => {
                 let mut client = ServiceClient::new(self, address);
-                client.sql_query("begin; insert into writes values (0)")?;
+                client.query(if matches!(self, Self::Valkey) { "multi" } else { "begin" })?;
+                client.write(0)?;
                 Ok(PendingRequests::Transaction { client, remaining_statements: count })
             }
         }
@@ -106,47 +118,56 @@ impl PendingRequests {
     }
 }
 
-/// A client of one server address. After an error, its next request opens a new connection.
+/// A client of one server address. After an I/O error, its next request opens a new connection.
 pub(super) struct ServiceClient {
     service: ServiceKind,
     address: Ipv4Addr,
-    postgres_connection: Option<TcpStream>,
+    connection: Option<StoreConnection>,
 }
 
 impl ServiceClient {
     pub(super) fn new(service: ServiceKind, address: Ipv4Addr) -> Self {
-        Self { service, address, postgres_connection: None }
+        Self { service, address, connection: None }
     }
 
     /// Succeeds only if the service has acknowledged the write.
     pub(super) fn write(&mut self, id: u64) -> Result<()> {
         match self.service {
             ServiceKind::Nginx => self.http_request(&format!("PUT /{id}")).map(drop),
-            ServiceKind::Postgresql => {
-                self.sql_query(&format!("insert into writes values ({id})")).map(drop)
-            }
+            ServiceKind::Valkey => self.query(&format!("sadd writes {id}")).map(drop),
+            _ => self.query(&format!("insert into writes values ({id})")).map(drop),
         }
     }
 
     pub(super) fn read_stored_write_ids(&mut self) -> Result<BTreeSet<u64>> {
-        Ok(match self.service {
+        let ids = match self.service {
             ServiceKind::Nginx => {
                 let files: Vec<serde_json::Value> =
                     serde_json::from_str(&self.http_request("GET /")?)?;
-                files.iter().filter_map(|file| file["name"].as_str()?.parse().ok()).collect()
+                files.iter().filter_map(|file| Some(file["name"].as_str()?.to_owned())).collect()
             }
-            ServiceKind::Postgresql => {
-                self.sql_query("table writes")?.iter().filter_map(|id| id.parse().ok()).collect()
-            }
-        })
+            ServiceKind::Valkey => self.query("smembers writes")?,
+            _ => self.query("select id from writes")?,
+        };
+        Ok(ids.iter().filter_map(|id| id.parse().ok()).collect())
     }
 
-    /// An active server reacts by sending a heartbeat to the witness.
-    pub(super) fn request_heartbeat(&mut self) -> Result<()> {
-        match self.service {
-            ServiceKind::Nginx => self.http_request("GET /heartbeat").map(drop),
-            ServiceKind::Postgresql => self.sql_query("select heartbeat()").map(drop),
-        }
+    /// An active nginx or PostgreSQL reacts by sending a heartbeat to the witness. For the others,
+    /// an acknowledged write is the heartbeat, and the result identifies the server's instance.
+    pub(super) fn request_heartbeat(&mut self) -> Result<Option<String>> {
+        let insert = |instance| format!("insert into writes values (0) returning {instance}");
+        Ok(match self.service {
+            ServiceKind::Nginx => self.http_request("GET /heartbeat").map(|_| None)?,
+            ServiceKind::Postgresql => self.query("select heartbeat()").map(|_| None)?,
+            ServiceKind::Patroni => self.query(&insert("pg_postmaster_start_time()"))?.pop(),
+            ServiceKind::Mariadb => {
+                self.query(&insert("(select timeline from tierce.copy)"))?.pop()
+            }
+            ServiceKind::Valkey => {
+                let info = self.query("incr heartbeats\ninfo server")?.concat();
+                find_info_field(&info, "run_id").map(str::to_owned)
+            }
+        })
     }
 
     fn http_request(&self, request: &str) -> Result<String> {
@@ -158,17 +179,25 @@ impl ServiceClient {
         Ok(body.to_owned())
     }
 
-    fn sql_query(&mut self, query: &str) -> Result<Vec<String>> {
-        let mut stream = if let Some(stream) = self.postgres_connection.take() {
-            stream
-        } else {
-            let mut stream = connect(self.address, 5432)?;
-            postgres_round_trip(&mut stream, b"", b"\0\x03\0\0user\0postgres\0")?;
-            stream
+    fn log_in(&self) -> Result<StoreConnection> {
+        let (protocol, port) = match self.service {
+            ServiceKind::Mariadb => (Protocol::Mariadb, 3306),
+            ServiceKind::Valkey => (Protocol::Valkey, 6379),
+            _ => (Protocol::Postgresql, 5432),
         };
-        let rows = postgres_round_trip(&mut stream, b"Q", query.as_bytes())?;
-        self.postgres_connection = Some(stream);
-        Ok(rows)
+        let mut connection = StoreConnection::log_in(protocol, connect(self.address, port)?)?;
+        if protocol == Protocol::Mariadb {
+            connection.query("use app")?.map_err(anyhow::Error::msg)?;
+        }
+        Ok(connection)
+    }
+
+    fn query(&mut self, text: &str) -> Result<Vec<String>> {
+        let mut connection = self.connection.take().map_or_else(|| self.log_in(), Ok)?;
+        let response = connection.query(text)?;
+        // A standby refuses each heartbeat, and a new login for each would burden it.
+        self.connection = Some(connection);
+        response.map_err(anyhow::Error::msg)
     }
 }
 
@@ -176,26 +205,4 @@ fn connect(address: Ipv4Addr, port: u16) -> Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&(address, port).into(), CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(stream)
-}
-
-/// Sends one message of PostgreSQL's protocol 3.0, and returns the rows of a one-column result.
-fn postgres_round_trip(stream: &mut TcpStream, tag: &[u8], payload: &[u8]) -> Result<Vec<String>> {
-    let length = (payload.len() as u32 + 5).to_be_bytes();
-    stream.write_all(&[tag, &length, payload, b"\0"].concat())?;
-    let mut rows = Vec::new();
-    loop {
-        let mut header = [0; 5];
-        stream.read_exact(&mut header)?;
-        let [tag, length @ ..] = header;
-        let mut body = vec![0; u32::from_be_bytes(length) as usize - length.len()];
-        stream.read_exact(&mut body)?;
-        match tag {
-            b'Z' => return Ok(rows),
-            b'D' => rows.push(String::from_utf8_lossy(&body[6..]).into_owned()),
-            // A notice (`N`) fails the request just like an error (`E`), because a commit with a
-            // warning does not count as acknowledged: see docs/postgresql.md.
-            b'E' | b'N' => bail!("{}", String::from_utf8_lossy(&body)),
-            _ => {}
-        }
-    }
 }

@@ -26,8 +26,8 @@ impl SiteLayout {
 
 pub(super) struct ClusterSetup {
     pub(super) name: &'static str,
-    /// The Markdown page whose commands build the cluster.
-    pub(super) page_path: &'static str,
+    /// The Markdown pages whose commands build the cluster.
+    pub(super) page_paths: &'static [&'static str],
     pub(super) service: ServiceKind,
     pub(super) ticket: &'static str,
     sites: [SiteLayout; 2],
@@ -38,33 +38,62 @@ pub(super) struct ClusterSetup {
 
 const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {
     name: "single",
-    page_path: "docs/tutorial.md",
+    page_paths: &["docs/tutorial.md"],
     service: ServiceKind::Nginx,
     ticket: "web",
     sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("london", &["london"])],
     service_address: SERVICE_ADDRESS,
 };
 
+const DATABASE_SETUP: ClusterSetup = ClusterSetup {
+    name: "database",
+    page_paths: &["docs/postgresql.md"],
+    service: ServiceKind::Postgresql,
+    ticket: "orders",
+    sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("rome", &["rome"])],
+    service_address: None,
+};
+
+/// Valkey needs an image of its own.
+pub(super) const STORE_SETUPS: &[ClusterSetup] = &[
+    DATABASE_SETUP,
+    ClusterSetup {
+        name: "patroni",
+        page_paths: &["docs/patroni.md", "tests/machines/pages/patroni-day.md"],
+        service: ServiceKind::Patroni,
+        ..DATABASE_SETUP
+    },
+    ClusterSetup {
+        name: "mariadb",
+        page_paths: &["docs/mariadb.md", "tests/machines/pages/mariadb-day.md"],
+        service: ServiceKind::Mariadb,
+        ..DATABASE_SETUP
+    },
+    ClusterSetup {
+        name: "valkey",
+        page_paths: &["tests/machines/pages/valkey-day.md"],
+        service: ServiceKind::Valkey,
+        ..DATABASE_SETUP
+    },
+];
+
 pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
     ClusterSetup {
         name: "nodes",
-        page_path: "docs/tutorial-nodes.md",
+        page_paths: &["docs/tutorial-nodes.md"],
         sites: [
             SiteLayout::new("paris", &["p1", "p2", "p3"]),
             SiteLayout::new("london", &["l1", "l2", "l3"]),
         ],
         ..SINGLE_NODE_SETUP
     },
-    ClusterSetup {
-        name: "database",
-        page_path: "docs/postgresql.md",
-        service: ServiceKind::Postgresql,
-        ticket: "orders",
-        sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("rome", &["rome"])],
-        service_address: None,
-    },
+    DATABASE_SETUP,
     SINGLE_NODE_SETUP,
-    ClusterSetup { name: "stack", page_path: "tests/machines/pages/stack.md", ..SINGLE_NODE_SETUP },
+    ClusterSetup {
+        name: "stack",
+        page_paths: &["tests/machines/pages/stack.md"],
+        ..SINGLE_NODE_SETUP
+    },
 ];
 
 /// A set-up on its running machines.

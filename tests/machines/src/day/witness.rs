@@ -63,7 +63,10 @@ impl<'a> ClusterWitness<'a> {
                 let mut client = witness.direct_client(server);
                 scope.spawn(move || {
                     witness.repeat_until_stopped(REQUEST_INTERVAL, || {
-                        drop(client.request_heartbeat());
+                        if let Ok(Some(id)) = client.request_heartbeat() {
+                            let host = server.witness_network_address().into();
+                            witness.record_heartbeat(ServiceInstance { host, id });
+                        }
                     });
                 });
             }
@@ -163,9 +166,12 @@ impl<'a> ClusterWitness<'a> {
             let Ok((length, sender)) = sink.recv_from(&mut buffer) else { return };
             let text = String::from_utf8_lossy(&buffer[..length]);
             let Some(id) = text.split_whitespace().last() else { return };
-            let instance = ServiceInstance { host: sender.ip(), id: id.to_owned() };
-            self.lock_observations().current_event.heartbeats.push((Instant::now(), instance));
+            self.record_heartbeat(ServiceInstance { host: sender.ip(), id: id.to_owned() });
         });
+    }
+
+    fn record_heartbeat(&self, instance: ServiceInstance) {
+        self.lock_observations().current_event.heartbeats.push((Instant::now(), instance));
     }
 
     fn sample_status(&self) {

@@ -13,8 +13,8 @@ use std::fmt::Write as _;
 use stateright::{Model, Property};
 use tierce_ticket::data::{
     ANY_LOSS, Certainty, CopyContext, CopyManager, CopyReport, CopyRole, CopyStep, DataEvent,
-    DataOp, Lineage, MaxLoss, Position, RejoinPolicy, ReplicationState, ServiceIntent,
-    StoreObservation, TicketOwnership, Unit,
+    DataOp, Lineage, MaxLoss, Position, ProgressStamp, RejoinPolicy, ReplicationState,
+    ServiceIntent, StoreObservation, TicketOwnership, Unit,
 };
 use tierce_ticket::ids::{CopyName, MemberName, SessionId};
 
@@ -174,8 +174,8 @@ impl CopiesModel {
             role: if own.is_primary { CopyRole::Primary } else { CopyRole::Standby },
             system_id: "db".to_owned(),
             position: Some(Position { timeline: own.timeline, offset: own.log.len() as u64 }),
-            replicas: replica.map(|offset| (peer.clone(), offset)).into_iter().collect(),
-            synchronous: own.is_synchronous.then(|| peer.clone()).into_iter().collect(),
+            replicas: replica.map(|offset| (peer.clone().into(), offset)).into_iter().collect(),
+            synchronous: own.is_synchronous.then(|| peer.clone().into()).into_iter().collect(),
             write_limit: self.enforces_ceiling.then_some(own.ceiling),
             upstream: own.is_following.then(|| peer.clone()),
             streaming: streams(own, other),
@@ -250,7 +250,7 @@ impl CopiesModel {
                     );
                 }
             }
-            CopyStep::Start => {}
+            CopyStep::Start | CopyStep::Rename | CopyStep::Prepare => {}
             CopyStep::Follow(_) => store.is_following = true,
             CopyStep::Detach => store.is_following = false,
             CopyStep::SetSynchronous(standbys) => store.is_synchronous = !standbys.is_empty(),
@@ -386,7 +386,15 @@ impl CopiesModel {
             Action::ReportUnreachable(index) => {
                 spend(&mut state.remaining_budget.unreachable_reports)?;
                 let (copy, report) = (self.copy_names[index].clone(), CopyReport::default());
-                self.commit_op(state, &DataOp::Report { copy, revision: 0, report });
+                self.commit_op(
+                    state,
+                    &DataOp::Report {
+                        copy,
+                        revision: 0,
+                        report: Box::new(report),
+                        stamp: ProgressStamp::default(),
+                    },
+                );
             }
         }
         let (own, other) = (&state.stores[state.holder], &state.stores[1 - state.holder]);

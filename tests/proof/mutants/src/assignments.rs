@@ -26,6 +26,15 @@ pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
             ModelScope("data-sync")
         }
         Bug::StrayPrimaryStays => ModelScope("data-by-hand"),
+        Bug::MarkIgnored => ScriptedTest("one voter tells a restart from a restore"),
+        Bug::StaleMarkCounts => ScriptedTest("a voter's old memory verifies nothing"),
+        Bug::ForgottenCopyTrusted => ScriptedTest("a forgotten copy waits"),
+        Bug::DuplicateNameTrusted | Bug::FalseAcknowledgementTrusted => {
+            ScriptedTest("a standby abandons a disputed name")
+        }
+        Bug::AcknowledgementUnchecked => {
+            ScriptedTest("a promotion needs all that was acknowledged")
+        }
         Bug::PromisedBeforeDurable => ScriptedTest("a larger T is durable before it is promised"),
         Bug::VoteSentBeforeDurable => ScriptedTest("a sent fence vote survives a crash"),
         Bug::VoteWithoutRegistry => {

@@ -1,4 +1,4 @@
-//! Checks the replication rules D1 to D8 of docs/protocol.md under random faults.
+//! Checks the replication rules D1 to D9 and O4 of docs/protocol.md under random faults.
 //!
 //! The model checker checks these rules with a simplified ledger. Here real members commit the
 //! operations, so leaders change, commands get lost, and agents lose their state. Each site has an
@@ -9,12 +9,15 @@
 //! - WRITER: a primary has every acknowledged write that no promotion has discarded;
 //! - LOSS: a promotion loses at most `max-loss`, and at most the bound recorded in the ledger.
 
+pub(crate) mod backups;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::data::{
     Certainty, CopyContext, CopyManager, CopyRole, CopyStep, DataOp, MaxLoss, Position,
-    RejoinPolicy, ReplicationState, ServiceIntent, StoreObservation, TimelineFork, Unit,
+    RejoinPolicy, ReplicationState, ServiceIntent, StandbyId, StandbyName, StoreObservation,
+    TimelineFork, Unit,
 };
 use tierce_ticket::entry::FailoverMode;
 use tierce_ticket::holder::Holder;
@@ -53,10 +56,16 @@ struct SiteDatabase {
     /// `None` on a standby.
     primary_term: Option<Term>,
     upstream: Option<usize>,
-    sync_standbys: BTreeSet<CopyName>,
+    standby_id: u32,
+    sync_standbys: BTreeSet<StandbyName>,
     write_ceiling: u64,
     copy_manager: CopyManager,
     agent_incarnation: u64,
+    /// The agent observes its store only to promote it.
+    skips_polls: bool,
+    /// As in the agent, the step after a report uses the same observation. With a new one, a busy
+    /// primary would only ever report.
+    reported_observation: Option<StoreObservation>,
     /// The term of the promotion in progress, and its remaining steps.
     pending_promotion: Option<(Term, VecDeque<CopyStep>)>,
     pending_commit: Option<PendingCommit>,
@@ -77,6 +86,10 @@ struct ReplicationSim {
     /// Truncated when a promotion discards writes.
     acked_writes: Vec<u32>,
     stats: ReplicationStats,
+    /// A restored backup beside the primary, which acknowledges each write under this name.
+    impostor: Option<StandbyName>,
+    /// Stops all replication, while the members still reach each other.
+    is_replication_cut: bool,
 }
 
 /// Odd seeds replicate synchronously, even seeds asynchronously.
@@ -112,6 +125,10 @@ impl ReplicationSim {
     fn new(seed: u64) -> (Self, SimConfig) {
         let config =
             SimConfig { is_wan: false, has_untrusted_clocks: false, ..SimConfig::from_seed(seed) };
+        (Self::with_config(seed, &config), config)
+    }
+
+    fn with_config(seed: u64, config: &SimConfig) -> Self {
         let w = World::new_stopped(
             seed,
             config.site_count,
@@ -129,9 +146,11 @@ impl ReplicationSim {
             max_lost_writes: max_loss,
             acked_writes: Vec::new(),
             stats: ReplicationStats::default(),
+            impostor: None,
+            is_replication_cut: false,
         };
         sim.bootstrap();
-        (sim, config)
+        sim
     }
 
     fn bootstrap(&mut self) {
@@ -260,6 +279,7 @@ impl ReplicationSim {
         let linked = !cut(from, to) && !cut(to, from) && up(from) && up(to);
         let (source, standby) = (&self.sites[from], &self.sites[to]);
         linked
+            && !self.is_replication_cut
             && standby.upstream == Some(from)
             && source.timeline_by_offset.starts_with(&standby.timeline_by_offset)
     }
@@ -287,9 +307,9 @@ impl ReplicationSim {
             site.timeline_by_offset.push(site.timeline);
         }
         let site = &self.sites[i];
-        let standbys = site.sync_standbys.iter().map(|name| self.world.node_index(name.as_str()));
-        let replicated = standbys.map(|to| {
-            if self.is_streaming(i, to) { self.sites[to].timeline_by_offset.len() } else { 0 }
+        let connected = self.connected_standbys(i);
+        let replicated = site.sync_standbys.iter().map(|awaited| {
+            connected.iter().find(|(name, _)| name == awaited).map_or(0, |(_, end)| *end as usize)
         });
         let end = replicated.min().unwrap_or(site.timeline_by_offset.len());
         let has_acked_writes = site.timeline_by_offset.starts_with(&self.acked_writes);
@@ -302,9 +322,30 @@ impl ReplicationSim {
         self.acked_writes.extend(site.timeline_by_offset.get(acked_len..end).unwrap_or_default());
     }
 
+    fn standby_name(&self, i: usize) -> StandbyName {
+        StandbyName {
+            copy: (&self.world.nodes[i].name).into(),
+            id: Some(StandbyId(self.sites[i].standby_id)),
+        }
+    }
+
+    /// Returns names and offsets, with the impostor first.
+    fn connected_standbys(&self, from: usize) -> Vec<(StandbyName, u64)> {
+        let offset = |i: usize| self.sites[i].timeline_by_offset.len() as u64;
+        let standbys = (0..self.sites.len()).filter(|to| self.is_streaming(from, *to));
+        let impostor = self.impostor.iter().map(|name| (name.clone(), offset(from)));
+        impostor.chain(standbys.map(|to| (self.standby_name(to), offset(to)))).collect()
+    }
+
     fn observe_store(&self, i: usize) -> StoreObservation {
         let (site, name) = (&self.sites[i], |n: usize| CopyName::from(&self.world.nodes[n].name));
-        let replicas = (0..self.sites.len()).filter(|to| self.is_streaming(i, *to));
+        let senders = self.connected_standbys(i);
+        let duplicates = senders
+            .iter()
+            .skip(1)
+            .map(|(name, _)| name)
+            .filter(|name| self.impostor.as_ref() == Some(name));
+        let duplicate_replicas = duplicates.cloned().collect();
         StoreObservation {
             role: if site.primary_term.is_some() { CopyRole::Primary } else { CopyRole::Standby },
             system_id: "db".to_owned(),
@@ -312,9 +353,9 @@ impl ReplicationSim {
                 timeline: site.timeline,
                 offset: site.timeline_by_offset.len() as u64,
             }),
-            replicas: replicas
-                .map(|to| (name(to), self.sites[to].timeline_by_offset.len() as u64))
-                .collect(),
+            replicas: senders.into_iter().collect(),
+            duplicate_replicas,
+            standby_id: self.standby_name(i).id,
             synchronous: site.sync_standbys.clone(),
             write_limit: (self.max_lost_writes > 0).then_some(site.write_ceiling),
             upstream: site.upstream.map(name),
@@ -335,6 +376,8 @@ impl ReplicationSim {
         let (now, node, site) = (self.world.now, &mut self.world.nodes[i], &mut self.sites[i]);
         if std::mem::replace(&mut site.agent_incarnation, node.incarnation) != node.incarnation {
             (site.copy_manager, site.pending_commit, site.pending_promotion) = Default::default();
+            site.standby_id += 1;
+            site.reported_observation = None;
         }
         site.copy_manager.rejoin_policy = RejoinPolicy::Reseed;
         if let Some(commit) = site.pending_commit.take() {
@@ -343,12 +386,13 @@ impl ReplicationSim {
                     site.copy_manager.on_step_succeeded(&commit.step);
                 }
                 None if now < commit.deadline_ns => site.pending_commit = Some(commit),
-                _ => site.pending_promotion = None,
+                _ => (site.pending_promotion, site.reported_observation) = (None, None),
             }
             site.pending_commit.is_none().then_some(())?;
         }
         self.resolve_stalled_move(i);
         (self.sites[i].pending_promotion.is_some()
+            || self.sites[i].reported_observation.is_some()
             || self.world.rng.chance_percent(IDLE_STORE_POLL_CHANCE_PERCENT))
         .then_some(())?;
         let step = self.next_copy_step(i)?;
@@ -391,16 +435,24 @@ impl ReplicationSim {
         }
         let promotion_term = serving_term.filter(|_| site.primary_term.is_none());
         site.upstream.take_if(|_| promotion_term.is_some());
-        let (observation, registry, local_site) =
-            (self.observe_store(i), self.registry(i)?, &self.world.nodes[i].name);
+        let reported = site.reported_observation.take().filter(|reported| {
+            promotion_term.is_none()
+                && (reported.role == CopyRole::Primary) == site.primary_term.is_some()
+        });
+        let is_new_poll = reported.is_none();
+        let observation = reported.unwrap_or_else(|| self.observe_store(i));
+        let (registry, local_site) = (self.registry(i)?, &self.world.nodes[i].name);
         let others: Vec<_> =
             registry.voting_site_names().into_iter().filter(|s| s != local_site).collect();
         let alive = others.iter().filter(|s| registry.newest_open_session(s).is_some());
         let alive: Vec<_> = alive.map(CopyName::from).collect();
         let others: Vec<_> = others.iter().map(CopyName::from).collect();
+        let member = self.world.nodes[i].member.as_ref()?;
+        let data = member
+            .replication_state(self.world.local_time(i), registry.ticket(REPLICATED_TICKET)?)?;
         let context = CopyContext {
             local_copy: &local_site.into(),
-            session: self.world.nodes[i].member.as_ref()?.holder().and_then(Holder::session)?,
+            session: member.holder().and_then(Holder::session)?,
             intent: if serving_term.is_some() {
                 ServiceIntent::Serve
             } else {
@@ -408,16 +460,25 @@ impl ReplicationSim {
             },
             other_copies: &others,
             live_copies: &alive,
-            replication_state: self.replication_state(i)?,
+            replication_state: &data,
             observation: &observation,
             ceiling_headroom: 50,
             min_takeover_offset: 0,
         };
         let mut manager = self.sites[i].copy_manager.clone();
+        if is_new_poll {
+            manager.before_observation(context.local_copy, &data);
+        }
         let promotion =
             promotion_term.and_then(|term| Some((term, manager.promotion_steps(&context)?.into())));
-        let step = if promotion.is_some() { None } else { manager.next_step(&context) };
+        let step = if promotion.is_some() || self.sites[i].skips_polls {
+            None
+        } else {
+            manager.next_step(&context)
+        };
         (self.sites[i].copy_manager, self.sites[i].pending_promotion) = (manager, promotion);
+        self.sites[i].reported_observation =
+            matches!(step, Some(CopyStep::Commit(_))).then_some(observation);
         step
     }
 
@@ -432,7 +493,8 @@ impl ReplicationSim {
                 self.sites[i].pending_commit = Some(PendingCommit { request, step, deadline_ns });
                 return;
             }
-            CopyStep::Start => {}
+            CopyStep::Start | CopyStep::Prepare => {}
+            CopyStep::Rename => self.sites[i].standby_id += 1,
             CopyStep::Follow(site) => {
                 self.sites[i].upstream = Some(self.world.node_index(site.as_str()));
             }

@@ -296,14 +296,28 @@ pub(super) fn has_harmless_shape(word: &str, is_allowed: &dyn Fn(&str) -> bool) 
     };
     let is_well_known =
         |part: &str| WELL_KNOWN_TERMS.contains(&part) || is_numeric_id(part) || is_library(part);
+    let is_system_path = SYSTEM_DIRECTORIES.iter().any(|directory| word.starts_with(directory))
+        && !word.contains([':', '=', '@', '?']);
     let part = |part: &str| {
         is_allowed(part)
+            || is_system_path && is_plain_file_name(part)
             || is_alphabetic_word(part)
             || is_numeric_token(part)
             || is_well_known(part)
     };
     is_ip_or_socket_address(word)
         || word.split([':', '/', '=', '@', '+', '%', '~', '#', '&', '?']).all(part)
+}
+
+const SYSTEM_DIRECTORIES: [&str; 10] =
+    ["/data/", "/dev/", "/etc/", "/home/", "/mnt/", "/run/", "/srv/", "/tmp/", "/usr/", "/var/"];
+
+/// Accepts words and numbers between separators, as in `.s.PGSQL.5432`, `90-tierce.cnf` and
+/// `main.saved-20260131T120000Z`.
+fn is_plain_file_name(name: &str) -> bool {
+    name.split(['.', '-', '_']).all(|piece| {
+        is_alphabetic_word(piece) || piece.chars().all(|c| c.is_ascii_digit() || "TZ".contains(c))
+    })
 }
 
 fn is_alphabetic_word(text: &str) -> bool {

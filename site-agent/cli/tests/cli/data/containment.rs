@@ -3,8 +3,9 @@
 
 use tierce_api::control::CopyState::{self, Diverged, Primary, Standby};
 use tierce_rig::data_store::{PARIS, ROME};
+use tierce_rig::poll_until;
 
-use super::ReplicationScenario;
+use super::{ReplicationScenario, WAIT_TIMEOUT};
 
 impl ReplicationScenario {
     fn copy_state(&self, observer: usize, copy: usize) -> Option<CopyState> {
@@ -34,13 +35,43 @@ impl ReplicationScenario {
 
 #[test]
 fn muted_redis_is_demoted_over_loopback_without_restart() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    let find_observer =
+        || scenario.run_shell(PARIS, "pgrep -u redis -f '^[^ ]*driver observe'").ok();
+    let (first, server) = (find_observer().unwrap(), scenario.run_shell(PARIS, "cat $DATA.pid"));
+    scenario.run_shell(PARIS, &format!("kill -KILL {first}")).unwrap();
+    let second = scenario
+        .wait_until(PARIS, "a new observer", || find_observer().filter(|pid| *pid != first));
     assert_redis_is_blocked_and_demoted(&scenario);
+    assert_eq!(find_observer(), Some(second));
+    assert_eq!(scenario.run_shell(PARIS, "cat $DATA.pid").unwrap(), server.unwrap());
+}
+
+#[test]
+fn a_primary_on_frozen_storage_hands_over_without_loss() {
+    let settings = "max-loss = \"0\"\nstuck-timeout = \"3s\"";
+    let Some(scenario) = ReplicationScenario::start_with_disks("postgresql", settings, true) else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, CopyState::Synchronous]);
+    scenario.wait_for_acked_writes(PARIS);
+    let (disk, before) = (scenario.disk(PARIS).unwrap(), scenario.acked_writes(ROME).len());
+    disk.freeze().unwrap();
+    let served =
+        poll_until(WAIT_TIMEOUT, || (scenario.acked_writes(ROME).len() > before).then_some(()));
+    disk.thaw();
+    assert!(served.is_some(), "{}", scenario.collect_diagnostics(ROME));
+    assert_eq!(scenario.count_lost_writes(ROME), 0);
 }
 
 #[test]
 fn redis_in_shared_cgroup_is_muted() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
+        return;
+    };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
     scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
@@ -82,25 +113,35 @@ const PG_PROBE_COMMAND: &str = "pg_isready -h $ADDRESS";
 
 #[test]
 fn postgresql_is_muted_then_rejoins_as_standby() {
-    assert_primary_is_blocked_then_rejoins("postgresql", "max-loss = \"1GiB\"", PG_PROBE_COMMAND);
+    assert_primary_is_blocked_then_rejoins(
+        "postgresql",
+        "max-loss = \"about 1GiB\"",
+        PG_PROBE_COMMAND,
+    );
 }
 
 #[test]
 #[ignore = "half a minute"]
 fn patroni_is_muted_then_rejoins_as_standby() {
-    assert_primary_is_blocked_then_rejoins("patroni", "max-loss = \"1GiB\"", PG_PROBE_COMMAND);
+    assert_primary_is_blocked_then_rejoins(
+        "patroni",
+        "max-loss = \"about 1GiB\"",
+        PG_PROBE_COMMAND,
+    );
 }
 
 #[test]
 #[ignore = "half a minute"]
 fn mariadb_is_muted_then_rejoins_as_standby() {
     let client = "mariadb-admin --no-defaults --connect-timeout 3 -h $ADDRESS ping";
-    assert_primary_is_blocked_then_rejoins("mariadb", "max-loss = \"10000tx\"", client);
+    assert_primary_is_blocked_then_rejoins("mariadb", "max-loss = \"about 10000tx\"", client);
 }
 
 #[test]
 fn slow_demotion_is_not_killed_and_empty_cgroup_is_no_proof_of_stop() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
+        return;
+    };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario
         .run_shell(ROME, "cat $DATA.pid >$(findmnt -fn -t cgroup2 -o TARGET)/cgroup.procs")

@@ -24,8 +24,7 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
         &format!("{sql} 'select n from app.drill'"),
     );
     assert_eq!(scenario.run_database_statement(ROME, "show tables in app"), "t\n");
-    println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
-    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
+    assert_busy_primary_moves_without_restart(&scenario);
 
     // Stall the standby at paris, so that some acknowledged writes are only in its relay log when
     // both sites lose power. These writes must survive.
@@ -61,6 +60,8 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
     assert!(scenario.run_tierce_checked(PARIS, "tickets history db").contains("is saved in"));
 
+    assert_primary_survives_log_reset(&scenario);
+
     // With replication cut, the primary resumes commits only after the ledger no longer lists the
     // standby as synchronous (rule D6).
     scenario.cut_replication(3306).unwrap();
@@ -70,10 +71,12 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
 
 #[test]
 fn lagging_copy_takes_over_only_with_accept_loss() {
-    let Some(mut scenario) = ReplicationScenario::start("mariadb", "max-loss = \"600tx\"") else {
+    let Some(mut scenario) = ReplicationScenario::start("mariadb", "max-loss = \"about 600tx\"")
+    else {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    super::privileges::assert_mariadb_error_text_is_not_run(&scenario);
 
     scenario.run_database_statement(
         PARIS,
@@ -147,24 +150,45 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
 
     scenario.run_database_statement(ROME, "create user app; grant all on *.* to app");
     scenario.wait_for_status_text(ROME, "revoke its READ_ONLY ADMIN");
+    assert_filtered_standby_is_not_promoted(&scenario);
 }
 
-#[test]
-fn log_reset_float_columns_and_replication_filters_are_detected() {
-    let Some(scenario) = ReplicationScenario::start("mariadb", "max-loss = \"0\"") else { return };
-    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+/// A pool fills `max_connections`, and an UPDATE of ten minutes is under way.
+fn assert_busy_primary_moves_without_restart(scenario: &ReplicationScenario) {
+    let pid = || scenario.run_shell(PARIS, "cat $DATA/*.pid").unwrap();
+    let before = pid();
+    scenario.run_database_statement(PARIS, "set global sync_binlog = 0");
+    scenario.run_script_action(PARIS, &["crowd"]).unwrap();
+    scenario.wait_for_status_text(PARIS, "busy");
     scenario.wait_for_acked_writes(PARIS);
-    scenario.run_database_statement(PARIS, "create table app.f (x float); reset master");
-    scenario.wait_for_acked_writes(ROME);
-    assert_eq!(scenario.count_lost_writes(ROME), 0);
-    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
+    println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
+    assert_eq!(pid(), before);
+    let state = "select @@sync_binlog, n from app.batch";
+    assert_eq!(scenario.run_database_statement(PARIS, state), "1\t0\n");
+}
 
-    let (succeeded, output) = scenario.run_tierce(PARIS, "tickets reseed db");
+/// Commits do not wait during `RESET MASTER`, so the standby must not take over afterwards.
+fn assert_primary_survives_log_reset(scenario: &ReplicationScenario) {
+    scenario.run_database_statement(PARIS, "create table app.f (x float); reset master");
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
+    scenario.wait_until(PARIS, "the log is renumbered", || {
+        let query = "select substring_index(@@gtid_binlog_pos, '-', -1) > 1e12";
+        (scenario.run_database_statement(PARIS, query) == "1\n").then_some(())
+    });
+    let (succeeded, output) = scenario.run_tierce(ROME, "tickets reseed db");
     assert!(!succeeded && output.contains("make app.f.x a DOUBLE"), "{output}");
-    scenario.run_database_statement(ROME, "alter table app.f modify x double");
+    scenario.run_database_statement(PARIS, "alter table app.f modify x double");
+    scenario.run_tierce_checked(ROME, "tickets reseed db");
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    assert_eq!(scenario.count_lost_writes(PARIS), 0);
+}
+
+fn assert_filtered_standby_is_not_promoted(scenario: &ReplicationScenario) {
     scenario.run_shell(PARIS, "echo replicate_ignore_db = app >>$DATA.cnf").unwrap();
-    scenario.run_tierce_checked(PARIS, "tickets reseed db");
+    scenario.run_database_statement(PARIS, "shutdown");
     scenario.wait_for_status_text(ROME, "filters");
     scenario.wait_for_acked_writes(ROME);
     assert!(!scenario.run_tierce(ROME, "tickets move db --to paris").0);
+    scenario.wait_for_acked_writes(ROME);
 }

@@ -3,11 +3,14 @@
 mod alerts;
 mod clients;
 mod containment;
+mod maintenance;
 mod mariadb;
 mod nodes;
 mod patroni;
 mod postgresql;
+mod postgresql_archives;
 mod privileges;
+mod rejoin;
 mod trial;
 mod valkey;
 
@@ -44,6 +47,10 @@ impl ReplicationScenario {
     /// Starts both sites with the data at paris, grants the ticket to paris, and starts a writing
     /// client at each site. Returns `None` if root rights or a required program are missing.
     fn start(store: &str, settings: &str) -> Option<Self> {
+        Self::start_with_disks(store, settings, false)
+    }
+
+    fn start_with_disks(store: &str, settings: &str, has_private_disks: bool) -> Option<Self> {
         // Two stores never report rome's copy as empty: the demo store treats an empty file as a
         // standby, and Patroni clones its database itself.
         let rome_state =
@@ -54,6 +61,7 @@ impl ReplicationScenario {
             .then_some(())?;
         let options = TwoSiteOptions {
             lease: LeasePreset::THREE_SECONDS,
+            has_private_disks,
             ..TwoSiteOptions::one_ticket("unused", 1)
         };
         let mut scenario = Self(ReplicatedSites::start(store, settings, options).unwrap());

@@ -77,7 +77,7 @@ impl MultiNodeScenario {
     fn store_script_command(&self, n: usize, args: &[&str]) -> Command {
         let mut command = Command::new(format!("{WORKSPACE_ROOT}/tests/stores/{}.sh", self.1));
         command.args(args).env("DATA", "/run/data/pg").env("PAUSE", "0.5");
-        command.env("DRIVERS", format!("{WORKSPACE_ROOT}/site-agent/data/drivers"));
+        command.env("REPOSITORY", WORKSPACE_ROOT);
         command
             .env("SITE", MEMBER_NAMES[n / NODES_PER_SITE])
             .envs((n > 0).then_some(("EMPTY", "1")));
@@ -303,7 +303,7 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
     if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let scenario = MultiNodeScenario::start("postgresql", "max-loss = '16MiB'");
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = 'about 16MiB'");
     scenario.start_primary_at_paris(Empty, [Standby; 3]);
 
     let file = scenario.0.machine_file_path(0, "agent.toml");
@@ -346,6 +346,7 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
 }
 
 #[test]
+#[ignore = "three minutes"]
 fn primary_follows_patroni_election_without_loss() {
     if !has_root_and_programs(&["/usr/bin/patroni", "/usr/bin/etcd", "/usr/sbin/fence_ipmilan"]) {
         return;
@@ -396,7 +397,7 @@ fn primary_follows_patroni_election_without_loss() {
     let leads =
         format!("sleep 0.5; curl -fs --noproxy '*' {}:8008/leader", BmcCluster::node_name(0));
     scenario.wait_until("Patroni elects the standby", || scenario.0.run_shell(0, &leads));
-    std::thread::sleep(Duration::from_secs(5));
+    std::thread::sleep(Duration::from_secs(40)); // beyond any time limit of `pre-promote`
     assert_eq!(receiver(), Some(before), "{}", scenario.collect_diagnostics());
     scenario.0.run_shell(0, "nft delete table inet x").unwrap();
     assert_eq!(

@@ -1,32 +1,11 @@
 //! Tests failover, rewind and reseed with the `patroni` driver.
 
 use std::fs;
-use std::path::Path;
 
 use tierce_api::control::CopyState::{Diverged, Primary, Standby, Synchronous};
-use tierce_rig::data_store::{PARIS, ROME, ReplicatedSites, StoreScript};
-use tierce_rig::has_root_and_programs;
-use tierce_rig::tierce::{LeasePreset, TwoSiteOptions};
+use tierce_rig::data_store::{PARIS, ROME};
 
 use super::ReplicationScenario;
-
-/// Like `ReplicationScenario::start`, but Patroni has already copied the database to rome.
-fn start_scenario(settings: &str) -> Option<ReplicationScenario> {
-    let store = StoreScript::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), "patroni");
-    let needs = store.required_programs().unwrap();
-    has_root_and_programs(&needs.iter().map(String::as_str).collect::<Vec<_>>()).then_some(())?;
-    let options = TwoSiteOptions {
-        lease: LeasePreset::THREE_SECONDS,
-        ..TwoSiteOptions::one_ticket("unused", 1)
-    };
-    let mut scenario =
-        ReplicationScenario(ReplicatedSites::start(store, settings, options).unwrap());
-    scenario.wait_for_copy_states(PARIS, [Standby, Standby]);
-    scenario.run_tierce_checked(PARIS, "tickets grant db --to paris");
-    scenario.start_writer(PARIS).unwrap();
-    scenario.start_writer(ROME).unwrap();
-    Some(scenario)
-}
 
 fn signal_program(scenario: &ReplicationScenario, site: usize, signal: &str, program: &str) {
     scenario.run_shell(site, &format!("kill -s {signal} $(cat $DATA.{program}.pid)")).unwrap();
@@ -45,7 +24,9 @@ fn edit_patroni_config(scenario: &ReplicationScenario, site: usize, old: &str, n
 
 #[test]
 fn sync_replication_loses_no_writes_and_rejoins_automatically() {
-    let Some(mut scenario) = start_scenario("max-loss = \"0\"\nrejoin = \"rewind\"") else {
+    let Some(mut scenario) =
+        ReplicationScenario::start("patroni", "max-loss = \"0\"\nrejoin = \"rewind\"")
+    else {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
@@ -97,7 +78,10 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
 
 #[test]
 fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
-    let Some(mut scenario) = start_scenario("max-loss = \"16MiB\"") else { return };
+    let Some(mut scenario) = ReplicationScenario::start("patroni", "max-loss = \"about 16MiB\"")
+    else {
+        return;
+    };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // After a crash, PostgreSQL must come back on a new timeline, which the ledger chooses (rule
@@ -107,6 +91,12 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     };
     scenario.wait_for_acked_writes(PARIS);
     let before = timeline(&scenario);
+    // A primary that has no WAL sender left is only busy, and must stay as it is (rule O1).
+    let fill = "for n in $(seq 11); do psql -h @pg -U postgres replication=database \
+                -c 'select pg_sleep(3)' 2>&1 & done; wait";
+    assert!(scenario.run_shell(PARIS, fill).unwrap().contains("max_wal_senders"));
+    scenario.wait_for_acked_writes(PARIS);
+    assert_eq!(timeline(&scenario), before);
     scenario.run_shell(PARIS, "kill -s QUIT $(head -1 $DATA/postmaster.pid)").unwrap();
     scenario.wait_until(PARIS, "a new timeline", || (timeline(&scenario) > before).then_some(()));
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
@@ -143,7 +133,8 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     scenario
         .run_shell(ROME, "sed -i 's/^tags.*/tags: {nofailover: true}/' $DATA.second.yml")
         .unwrap();
-    scenario.run_shell(ROME, "curl -fs --noproxy '*' -X POST 127.0.0.1:8009/reload").unwrap();
+    let reload = "curl -fs --noproxy '*' -u admin:sesame -X POST 127.0.0.1:8009/reload";
+    scenario.run_shell(ROME, reload).unwrap();
     scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
     // Recreate the files that a power loss in the middle of a rewind leaves behind: the data

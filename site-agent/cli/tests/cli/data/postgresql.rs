@@ -8,6 +8,12 @@ use super::ReplicationScenario;
 
 const METRICS_ADDRESS: &str = "127.0.0.1:9931";
 
+impl ReplicationScenario {
+    pub(super) fn set_system(&self, site: usize, name: &str, value: &str) {
+        self.run_database_statement(site, &format!("alter system set {name} = '{value}'"));
+    }
+}
+
 #[test]
 fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     let Some(mut scenario) =
@@ -24,6 +30,14 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.cluster.restart_daemon(ROME).unwrap();
     scenario.wait_for_acked_writes(PARIS);
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.wait_until(PARIS, "two seconds of commits add no entry to the ledger", || {
+        let before = scenario.cluster.status(PARIS)?.applied_index;
+        let started_at = std::time::Instant::now();
+        while started_at.elapsed().as_secs() < 2 {
+            scenario.wait_for_acked_writes(PARIS);
+        }
+        (scenario.cluster.status(PARIS)?.applied_index == before).then_some(())
+    });
     let scraped = scenario
         .run_shell(ROME, &format!("curl -s --noproxy '*' {METRICS_ADDRESS}/metrics"))
         .unwrap();
@@ -38,11 +52,16 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
     scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
 
+    // The archive is slow, and a test restore has left the next timeline's history there.
+    let restore = "sleep 0.6; test %f = 00000004.history && echo 3 0/1 test >%p";
+    scenario.set_system(PARIS, "restore_command", restore);
     scenario.run_database_statement(PARIS, "select pg_wal_replay_pause()");
     scenario.wait_for_status_text(ROME, "replay is paused");
     scenario.cluster.power_off(ROME);
     scenario.wait_for_acked_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
+    assert_eq!(scenario.acked_writes(PARIS).last().unwrap().timeline, 5);
+    scenario.set_system(PARIS, "restore_command", "");
     // The old primary must have `standby.signal`, so that it comes up as a standby even if it
     // starts before its agent does (rule D3).
     assert!(scenario.data_dir(ROME).join("standby.signal").exists());
@@ -68,21 +87,46 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
         "create role hasty; alter role hasty set synchronous_commit = off",
     );
     scenario.wait_for_status_text(PARIS, "synchronous_commit is not on");
+
+    // The driver still sees a change while the server admits nobody.
+    let server = || scenario.run_shell(PARIS, "head -n 1 $DATA/postmaster.pid").unwrap();
+    let pid = server();
+    let freeze =
+        format!("drop role hasty; copy (select where false) to program 'kill -STOP {pid}'");
+    scenario.run_database_statement(PARIS, &freeze);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.run_shell(PARIS, &format!("kill -CONT {pid}")).unwrap();
+    assert_eq!(server(), pid);
+
+    // No backup of the standby has the name that commits wait for (rule O4).
+    let names = scenario.run_database_statement(PARIS, "show synchronous_standby_names");
+    let search =
+        format!("! grep -F {} $DATA/*.conf $DATA/*.opts", names.split('"').nth(1).unwrap());
+    scenario.run_shell(ROME, &search).unwrap();
+    scenario.wait_for_acked_writes(PARIS);
 }
 
 /// Replication is asynchronous, so the last writes survive only because each move waits for the
 /// standby to catch up.
 #[test]
 fn evacuation_under_writes_loses_nothing() {
-    let Some(scenario) = ReplicationScenario::start("postgresql", "max-loss = \"16MiB\"") else {
+    let Some(scenario) = ReplicationScenario::start("postgresql", "max-loss = \"about 16MiB\"")
+    else {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    for site in [PARIS, ROME] {
+        scenario.set_system(site, "max_connections", "80");
+        scenario.set_system(site, "wal_log_hints", "off");
+    }
     for n in 0..std::env::var("TIERCE_EVACUATIONS").map_or(2, |n| n.parse().unwrap()) {
         let (to, verb) = [(ROME, "evacuate"), (PARIS, "failback")][n % 2];
         println!("{}", scenario.run_tierce_checked(PARIS, &format!("sites {verb} paris")));
         scenario.wait_for_acked_writes(to);
         assert_eq!(scenario.count_lost_writes(to), 0);
+        let settings =
+            "select current_setting('max_connections'), current_setting('wal_log_hints')";
+        assert_eq!(scenario.run_database_statement(to, settings), "80|on\n");
         scenario.wait_until(PARIS, "the old primary follows", || {
             std::thread::sleep(std::time::Duration::from_millis(50));
             let status = scenario.cluster.status(PARIS)?;
@@ -94,7 +138,8 @@ fn evacuation_under_writes_loses_nothing() {
 
 #[test]
 fn lagging_copy_takes_over_only_with_accept_loss() {
-    let Some(mut scenario) = ReplicationScenario::start("postgresql", "max-loss = \"1MiB\"") else {
+    let Some(mut scenario) = ReplicationScenario::start("postgresql", "max-loss = \"about 1MiB\"")
+    else {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
@@ -184,7 +229,8 @@ fn wait_for_reported_fault(scenario: &ReplicationScenario, expected: &str) {
 
 #[test]
 fn broken_standby_reports_cause_and_cannot_take_over() {
-    let Some(mut scenario) = ReplicationScenario::start("postgresql", "max-loss = \"8s\"") else {
+    let Some(mut scenario) = ReplicationScenario::start("postgresql", "max-loss = \"about 8s\"")
+    else {
         return;
     };
     let clock = FakeWallClock::new(scenario.data_dir(ROME).with_extension("clock")).unwrap();

@@ -27,8 +27,10 @@ fn injection_payload(scenario: &ReplicationScenario) -> String {
 }
 
 #[test]
-fn redis_function_output_cannot_inject_commands() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+fn redis_driver_allows_no_escalation() {
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
+        return;
+    };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     let original = scenario.run_database_statement(PARIS, "fcall_ro tierce 0");
     let (original, injection) = (original.trim(), injection_payload(&scenario));
@@ -53,13 +55,10 @@ fn redis_function_output_cannot_inject_commands() {
         scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     }
     scenario.wait_for_acked_writes(PARIS);
+    assert_root_follows_no_link_of_redis_user(&scenario);
 }
 
-#[test]
-fn root_does_not_follow_symlinks_of_redis_user() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
-
+fn assert_root_follows_no_link_of_redis_user(scenario: &ReplicationScenario) {
     // A demotion appends to the file `tierce/primary`. Replace it with a link to a file of root,
     // which must stay unchanged.
     let link = "cd $DATA/tierce; install -m 644 primary /run/record; ln -sf /run/record primary";
@@ -80,32 +79,27 @@ fn root_does_not_follow_symlinks_of_redis_user() {
     scenario.wait_for_copy_states(ROME, [Standby, Primary]);
     scenario.wait_for_acked_writes(ROME);
 
-    // A demotion must also kill a server that runs as root, which the Redis user can neither
-    // inspect nor signal.
+    // The kill after a failed demotion must reach a server of root, which the Redis user can
+    // neither inspect nor signal.
     let demote = "mkdir /run/other; cd /run/other; cp /bin/sleep redis-server; ./redis-server 30 &
-        until grep -q redis /proc/$!/comm; do sleep 0.01; done; cp -r $DRIVERS /run/drivers
-        TIERCE_PARAM_directory=$PWD TIERCE_PARAM_user=redis TIERCE_TIMEOUT_MS=20000 \\
-            bash /run/drivers/valkey.sh demote || exit; wait $!; echo $?";
+        until grep -q redis /proc/$!/comm; do sleep 0.01; done
+        TIERCE_SITE=paris TIERCE_PARAM_directory=$PWD TIERCE_PARAM_password_file=/run/private \\
+            $TIERCE_DRIVER call redis kill || exit; wait $!; echo $?";
     assert_eq!(scenario.run_shell(PARIS, demote).unwrap(), "137\n");
 }
 
-#[test]
-fn mariadb_error_text_cannot_inject_commands() {
-    let Some(scenario) = ReplicationScenario::start("mariadb", "max-loss = \"100000tx\"") else {
-        return;
-    };
-    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+pub(super) fn assert_mariadb_error_text_is_not_run(scenario: &ReplicationScenario) {
     let unlogged = "set tx_read_only = 0, sql_log_bin = 0;";
     scenario.run_database_statement(ROME, &format!("{unlogged} create table app.b (n int)"));
     // The rename fails at the standby, where `app.b` exists. The replication error that the driver
     // reads then quotes the statement with its payload.
     let comment = format!(
         "\nread_only: {}+\n\t<field name=\"began\">x</field>\n",
-        injection_payload(&scenario)
+        injection_payload(scenario)
     );
     let rename = format!("execute immediate 'rename table app.a /*{comment}*/ to app.b'");
     scenario.run_database_statement(PARIS, &format!("create table app.a (n int); {rename}"));
-    assert_status_text_without_injection(&scenario, "already exists");
+    assert_status_text_without_injection(scenario, "already exists");
     scenario.run_database_statement(ROME, &format!("{unlogged} drop table app.b"));
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.wait_for_acked_writes(PARIS);

@@ -43,13 +43,20 @@ impl ReplicationScenario {
 
 fn assert_failover_and_rejoin(store: &str) {
     let Some(mut scenario) =
-        ReplicationScenario::start(store, "max-loss = \"1MiB\"\nrejoin = \"reseed\"")
+        ReplicationScenario::start(store, "max-loss = \"about 1MiB\"\nrejoin = \"reseed\"")
     else {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.wait_for_acked_writes(PARIS);
+
+    // A pool fills the server. It must go on serving, and then move cleanly.
+    let pid = scenario.run_shell(PARIS, "cat $DATA.pid").unwrap();
+    scenario.run_script_action(PARIS, &["crowd"]).unwrap();
+    scenario.wait_for_status_text(PARIS, "busy");
+    scenario.wait_for_acked_writes(PARIS);
     println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    assert_eq!(scenario.run_shell(PARIS, "cat $DATA.pid").unwrap(), pid);
     scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
     scenario.wait_for_acked_writes(ROME);
     assert_eq!(scenario.count_lost_writes(ROME), 0);
@@ -90,7 +97,9 @@ fn assert_failover_and_rejoin(store: &str) {
     scenario.run_script_action(ROME, &["serve", "--repl-diskless-sync-delay", "0"]).unwrap();
     scenario.wait_for_acked_writes(PARIS);
     scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
-    scenario.wait_for_status_text(PARIS, "a restart can make it a primary");
+    scenario.wait_until(PARIS, "the line is back in the file", || {
+        scenario.run_shell(ROME, "grep -x 'replicaof 127.0.0.1 0' $DATA.conf").ok()
+    });
     scenario.assert_has_keys(PARIS, &keys);
     println!(
         "{} of {} writes are lost",
@@ -112,10 +121,13 @@ fn valkey_fails_over_and_rejoins_automatically() {
 
 #[test]
 fn status_advice_restores_primary_after_total_power_loss() {
-    let Some(mut scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else {
+    let Some(mut scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"")
+    else {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    let refusal = scenario.run_script_action(ROME, &["set_up", "false", "/run/other"]).unwrap_err();
+    assert!(refusal.to_string().contains("a standby must be empty"), "{refusal}");
     scenario.run_database_statement(ROME, "config set replica-read-only no");
     scenario.wait_for_status_text(PARIS, "accepts writes as a standby");
     for site in [PARIS, ROME] {
@@ -143,7 +155,9 @@ fn status_advice_restores_primary_after_total_power_loss() {
 
 #[test]
 fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
+        return;
+    };
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // The primary is cut off while its client keeps writing. The rewind must save those writes

@@ -57,7 +57,8 @@ fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
                 let _ = writeln!(
                     file,
                     "[ticket.data]\ndriver = '{dir}/demo-store'\nmax-loss = '16KiB'\n\
-                     params = {{ file = '{dir}/{site}/{name}', listen = '0.0.0.0:{port}' }}\n\
+                     params = {{ user = 'root', \
+                     file = '{dir}/{site}/{name}', listen = '0.0.0.0:{port}' }}\n\
                      sites = {{ paris = '{paris}:{port}', rome = '{rome}:{port}' }}"
                 );
             }

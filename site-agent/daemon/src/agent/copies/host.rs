@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::node::{NodeCopyHost, query_ring_members};
 use crate::copy_facts::read_copy_facts;
 use crate::data::CopyError;
+use crate::data::driver::DataDriver;
 use crate::data::primary::PrimaryStateFiles;
 use crate::limits::{COPY_LEDGER_COMMIT_TIMEOUT, DRIVER_ACTION_TIMEOUT};
 use crate::runner::RunPhase;
@@ -123,6 +124,13 @@ impl CopyHost {
             DRIVER_ACTION_TIMEOUT,
         )
         .await
+    }
+
+    /// Tells a node's monitor of the primary what the last poll has found.
+    pub(super) fn stamp_primary(&self, ticket: &TicketName, driver: &DataDriver, is_primary: bool) {
+        if let Self::Node(node) = self {
+            PrimaryStateFiles::new(&node.node_socket, ticket.as_str()).stamp(driver, is_primary);
+        }
     }
 
     /// Publishes the rank by which the site's cluster chooses the node for the primary. Does

@@ -1,4 +1,4 @@
-//! Manages this site's copies of the tickets' data (rules D1 to D8 in docs/protocol.md).
+//! Manages this site's copies of the tickets' data (rules D1 to D9 in docs/protocol.md).
 //!
 //! - This module writes the configured `max-loss` and list of copies to the ledger.
 //! - `task` manages one copy, by executing the steps that `CopyManager` chooses.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_ticket::command::{Command, CommandOutcome};
-use tierce_ticket::data::{CopyReport, CopyRole, DataOp, MaxLoss};
+use tierce_ticket::data::{CopyReport, CopyRole, DataOp, MaxLoss, ProgressStamp};
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::Registry;
@@ -28,8 +28,10 @@ pub(super) use drain::release_after_catch_up;
 use host::CopyHost;
 
 use super::config_sync::all_site_configs_match;
+use super::start_failure::try_hand_over;
 use crate::backend::AgentRole;
 use crate::data::driver::CopyTasks;
+use crate::handover::HandoverCause;
 use crate::limits::{COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, NODE_HEARTBEAT_TIMEOUT};
 use crate::shared::AgentContext;
 
@@ -65,6 +67,9 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
             )
             .await;
         }
+        if !configured.is_empty() {
+            hand_over_stuck_primaries(&shared).await;
+        }
         let read = shared.member.inspect(move |member, _| {
             let applied = member.registry()?.last_applied();
             let changes = if synced_index == Some(applied) {
@@ -88,6 +93,24 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
             any_committed |= matches!(outcome, CommandOutcome::Done { .. });
         }
         sleep(if any_committed { COPY_FAST_POLL_INTERVAL } else { HOUSEKEEPING_INTERVAL }).await;
+    }
+}
+
+/// Moves each ticket whose primary is stuck at this site, if another copy may take over (O2).
+async fn hand_over_stuck_primaries(shared: &Arc<AgentContext>) {
+    let read = shared.member.inspect(|member, _| {
+        let stuck = member.registry()?.tickets().filter_map(|ticket| {
+            let grant = ticket.holder().filter(|grant| *grant.site == member.settings().name)?;
+            let data = ticket.data.as_ref().filter(|data| data.primary_stuck)?;
+            let primary = &data.latest_fork()?.copy;
+            (primary.is_at_site(grant.site) && !data.is_paused(primary))
+                .then_some((ticket.id, grant.term))
+        });
+        Some(stuck.collect::<Vec<_>>())
+    });
+    for (ticket, term) in read.await.flatten().unwrap_or_default() {
+        let reason = "its storage finishes no writes".to_owned();
+        try_hand_over(shared.clone(), ticket, term, HandoverCause::StoreStuck, reason, None).await;
     }
 }
 
@@ -136,7 +159,12 @@ async fn mark_lost_node_copies_unknown(
                 let is_silent = name.node().is_some_and(|node| silent.contains(node));
                 if is_silent && copy.report.role != CopyRole::Unknown {
                     let report = CopyReport { session, ..CopyReport::default() };
-                    let op = DataOp::Report { copy: name.clone(), revision: copy.revision, report };
+                    let op = DataOp::Report {
+                        copy: name.clone(),
+                        revision: copy.revision,
+                        report: Box::new(report),
+                        stamp: ProgressStamp::default(),
+                    };
                     commands.push(Command::Data { name: ticket.name.clone(), op: Box::new(op) });
                 }
             }

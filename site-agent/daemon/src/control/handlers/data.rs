@@ -1,14 +1,17 @@
 //! Requests about a ticket's data, from operators and from the nodes that host its copies.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tierce_api::control::{CommandSuccess, CopyFacts, Reply};
 use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
-use tierce_ticket::data::{ANY_LOSS, CopyRole, DataOp, LogAmount, PromotionBlocker, RejoinPolicy};
-use tierce_ticket::ids::{MemberName, TicketName};
-use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::data::{
+    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy,
+};
+use tierce_ticket::ids::{CopyName, MemberName, TicketName};
+use tierce_ticket::registry::{ActiveGrant, Ownership};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval_at, sleep, timeout_at};
 
@@ -19,8 +22,8 @@ use crate::copy_facts::read_copy_facts;
 use crate::data::driver::CopyTasks;
 use crate::format::saturating_millis;
 use crate::limits::{
-    COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT, MIN_HEALTH_PUBLISH_INTERVAL,
-    PROGRESS_MESSAGE_INTERVAL,
+    COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT,
+    MIN_HEALTH_PUBLISH_INTERVAL, MOVE_PREPARATION_TIMEOUT, PROGRESS_MESSAGE_INTERVAL,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -110,6 +113,45 @@ impl RequestContext<'_> {
         }
     }
 
+    /// Only adds what the ledger lacks. A change of `max-loss` needs equal files at all sites.
+    pub(super) async fn configure_data(&self, name: TicketName) -> HandlerResult {
+        let config = self.shared.config();
+        let ticket = config.ticket(name.as_str());
+        let Some((ticket, data)) = ticket.and_then(|t| Some((t, t.data.as_ref()?))) else {
+            return Err(usage_error("the ticket has no [ticket.data] at this site"));
+        };
+        let (index, _) = self.submit_command(Command::Read, None).await?;
+        let state = self.capture_snapshot(EligibilityScope::None).await?;
+        let text = format!("the ledger has the data of {name}");
+        match state.member_state.ticket(name.as_str()) {
+            Some(known) if known.data.is_some() => return Ok(self.success_reply(text, index, None)),
+            Some(known) if known.holder().is_some() => {
+                let (message, next) = (format!("{name} is in use"), Tierce::TicketsRevoke(&name));
+                return Err(refusal_error(exit_code::NOT_NOW, &name, message, next));
+            }
+            Some(_) => {}
+            None => {
+                let policy = ticket.to_ledger_policy(&config.timing());
+                self.submit_command(Command::SetTicket { name: name.clone(), policy }, None)
+                    .await?;
+            }
+        }
+        let op = Box::new(DataOp::Configure { max_loss: Some(data.max_loss()) });
+        self.submit_and_reply(Command::Data { name, op }, None, text).await
+    }
+
+    pub(super) async fn maintain_copy(
+        &self,
+        name: TicketName,
+        copy: CopyName,
+        state: Maintenance,
+    ) -> HandlerResult {
+        let text = format!("the copy of {name} at {copy} is {state}");
+        let op = Box::new(DataOp::Maintain { copy, state });
+        let command = Command::Data { name: name.clone(), op };
+        self.submit_and_reply(command, Some(name.as_str()), text).await
+    }
+
     /// If the ticket's data has never had a primary, waits a bounded time until the copies' reports
     /// allow a promotion at `to`. The reports may still be missing right after a reload has added
     /// `[ticket.data]`.
@@ -143,6 +185,48 @@ impl RequestContext<'_> {
             }
             sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
+    }
+
+    /// Has the primary prepare a move to `to` (O5), for at most half of the client's wait. Does
+    /// nothing if the move would be refused.
+    pub(super) async fn prepare_move(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+        wait_ms: u64,
+    ) -> Result<(), RequestError> {
+        // `None` if no preparation is possible.
+        let is_preparing = async || {
+            let (name, to) = (name.clone(), to.clone());
+            let read = self.shared.member.inspect(move |member, now| {
+                let ticket = member.registry()?.ticket_by_name(&name)?;
+                let data = ticket.data.as_ref().filter(|data| !data.primary_stuck)?;
+                let primary = &data.latest_fork()?.copy;
+                data.copies.get(primary)?.report.primary.as_ref()?;
+                member.eligible_session_at(now, ticket.id, &to).ok()?;
+                matches!(&ticket.ownership, Ownership::Held { site, handover: None, .. }
+                    if *site != to && primary.is_at_site(site))
+                .then_some(data.preparing_move_to.is_some())
+            });
+            read.await.flatten()
+        };
+        let deadline =
+            self.started_at + Duration::from_millis(wait_ms / 2).min(MOVE_PREPARATION_TIMEOUT);
+        if Instant::now() >= deadline || is_preparing().await.is_none() {
+            return Ok(());
+        }
+        let op = Box::new(DataOp::PrepareMove { to: to.clone() });
+        self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str())).await?;
+        let mut progress_due = Instant::now() + PROGRESS_MESSAGE_INTERVAL;
+        while Instant::now() < deadline && is_preparing().await == Some(true) {
+            if Instant::now() >= progress_due {
+                progress_due += PROGRESS_MESSAGE_INTERVAL;
+                let text = format!("the primary of {name} prepares the move; clients still write");
+                let _ = self.progress.send(Reply::Progress { text }).await;
+            }
+            sleep(COPY_FAST_POLL_INTERVAL / 4).await;
+        }
+        Ok(())
     }
 
     /// Responds once the state hashes differ from `known_hashes`, or after one poll interval. The

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tierce_cluster::commands::CONTROL_SOCKET_ENV_VAR;
 use tierce_config::Config;
 use tierce_executor::lock_with_timeout;
+use tierce_executor::primary_stamp::PrimaryStamp;
 use tierce_sys::fs::AtomicWrite;
 use tierce_ticket::data::CopyRole;
 use tokio::time::timeout;
@@ -127,7 +128,10 @@ impl FileTimer {
     }
 
     fn reset(&self) {
-        let _ = std::fs::remove_file(&self.0);
+        // Even the removal of a missing file waits for a frozen disk.
+        if self.0.exists() {
+            let _ = std::fs::remove_file(&self.0);
+        }
     }
 }
 
@@ -149,6 +153,16 @@ impl PrimaryStateFiles {
     /// Also true while a promotion or a demotion is in progress.
     pub(crate) fn is_promoted(&self) -> bool {
         self.promotion_path.exists()
+    }
+
+    /// A valid stamp replaces the monitor, so this also resets the monitor's timers.
+    pub(crate) fn stamp(&self, driver: &DataDriver, is_primary: bool) {
+        let Some(key) = &driver.registry_key else { return };
+        if is_primary {
+            self.election_timer.reset();
+            self.agent_unresponsive_timer.reset();
+        }
+        PrimaryStamp::new(&key.owner, &key.ticket).update(is_primary);
     }
 
     fn read_promotion(&self) -> Result<Option<Promotion>, PrimaryError> {
@@ -254,13 +268,14 @@ async fn check_primary_or_electing(
     time_limit: Duration,
 ) -> Result<bool, PrimaryError> {
     let Some(promotion) = files.read_promotion()? else { return Ok(false) };
-    let observation = promotion.driver.observe_store(time_limit).await;
+    let observation = promotion.driver.monitor_store(time_limit).await;
     match observation.map(|observation| (observation.role, observation.elected)) {
         Ok((CopyRole::Primary, _)) => {
             files.election_timer.reset();
             promotion.driver.rearm_egress_rule(time_limit).await;
             Ok(true)
         }
+        Ok((CopyRole::Unknown, _)) => Ok(true),
         Ok((CopyRole::Standby, Some(true))) => Ok(false),
         _ if promotion.elected
             && files.election_timer.elapsed_or_start() < STORE_ELECTION_TIMEOUT =>
@@ -335,7 +350,11 @@ async fn stop_primary(
     // A stop that times out gets the node fenced.
     let time_limit =
         if has_lease { stop_timeout.min(time_limit * 9 / 10) } else { stop_budget.min(time_limit) };
-    driver.demote(time_limit, stop_budget).await?;
+    match driver.demote(time_limit, stop_budget).await {
+        // The fencing that follows a failed stop would kill the server too, and much else.
+        Err(_) if has_lease => driver.force_demotion(time_limit / 20).await?,
+        result => result?,
+    }
     let _ = std::fs::remove_file(&files.promotion_path); // the guard may have removed it already
     drop(lock);
     // Have the agent report the final position at once, because the next primary waits for it.

@@ -24,6 +24,7 @@ use tierce_ticket::timing::Timing;
 
 use crate::disk::DiskHealth;
 use crate::node::StopDuration;
+use crate::replication::backups;
 use crate::{NANOS_PER_MS, World, log_tail, member_name, permissive_ticket_policy, ticket_name};
 
 const WEB_TICKET: TicketId = TicketId(1);
@@ -278,6 +279,36 @@ pub const RULE_TESTS: &[RuleTest] = &[
         name: "an accepted configuration takes over within T",
         rule_id: "I5",
         run: timing::valid_timing_bounds_takeover_time,
+    },
+    RuleTest {
+        name: "a healthy synchronous database writes no records",
+        rule_id: "D9",
+        run: backups::healthy_database_writes_no_records,
+    },
+    RuleTest {
+        name: "one voter tells a restart from a restore",
+        rule_id: "D9",
+        run: backups::one_voter_tells_a_restart_from_a_restore,
+    },
+    RuleTest {
+        name: "a voter's old memory verifies nothing",
+        rule_id: "D9",
+        run: backups::old_memory_of_a_voter_verifies_nothing,
+    },
+    RuleTest {
+        name: "a forgotten copy waits",
+        rule_id: "D9",
+        run: backups::forgotten_copy_waits_for_the_other_copy_or_an_operator,
+    },
+    RuleTest {
+        name: "a standby abandons a disputed name",
+        rule_id: "O4",
+        run: backups::standby_abandons_a_name_that_an_impostor_uses,
+    },
+    RuleTest {
+        name: "a promotion needs all that was acknowledged",
+        rule_id: "O4",
+        run: backups::promotion_needs_all_that_was_acknowledged,
     },
 ];
 

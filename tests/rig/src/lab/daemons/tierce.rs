@@ -105,7 +105,7 @@ fn render_ticket_config(context: &NodeConfigContext<'_>, planned_node: &PlannedN
         let _ = write!(
             text,
             "\n[ticket.data]\ndriver = \"{}\"\nmax-loss = \"{max_loss}B\"\nrejoin = \"rewind\"\n\
-             params = {{ file = \"{}\", listen = \"0.0.0.0:{port}\" }}\n",
+             params = {{ user = \"root\", file = \"{}\", listen = \"0.0.0.0:{port}\" }}\n",
             context.lab_dir.join(driver).display(),
             context.file_path("records")
         );

@@ -1,0 +1,63 @@
+//! Carries out the pauses and restarts that an operator has entered into the ledger.
+
+use tierce_ticket::data::{CopyRole, CopyStep, DataOp, Maintenance, NoStandbyPolicy};
+
+use super::CopyTask;
+use crate::data::CopyError;
+use crate::data::driver::DataDriver;
+use crate::limits::STANDBY_RESTART_TIMEOUT;
+use crate::runner::RunPhase;
+
+impl CopyTask {
+    pub(super) async fn apply_maintenance(&mut self, driver: &DataDriver) -> Option<()> {
+        let snapshot = self.read_copy_snapshot().await?;
+        let (data, copy) = (&snapshot.facts.data, self.local_copy.clone());
+        let is_standing_by = snapshot.phase == RunPhase::Stopped;
+        if snapshot.phase != RunPhase::Probing {
+            driver.set_primary_paused(data.is_paused(&copy) && !is_standing_by);
+        }
+        if data.maintenance(&copy) != Maintenance::Restarting {
+            self.restart_result = None;
+            return None;
+        }
+        if self.restart_result.is_none() {
+            // A synchronous standby first leaves the set. If the primary is lost before that, this
+            // copy is needed for the takeover.
+            let is_needed = data.synchronous.contains_key(&copy)
+                && !data.primary_demoted
+                && self.manager.no_standby_policy == NoStandbyPolicy::GoOn;
+            if is_needed || snapshot.facts.is_moving || snapshot.phase == RunPhase::Probing {
+                return None;
+            }
+            self.restart_result = Some(is_standing_by && self.restart_standby(driver).await);
+        }
+        let op = DataOp::Restarted { copy, succeeded: self.restart_result? };
+        self.execute_step(driver, &CopyStep::Commit(op)).await.ok()?;
+        self.restart_result = None;
+        Some(())
+    }
+
+    async fn restart_standby(&mut self, driver: &DataDriver) -> bool {
+        self.manager.driver_error = None;
+        let restart = async {
+            self.report_role(driver, CopyRole::Starting).await?;
+            Ok::<_, CopyError>(driver.restart(STANDBY_RESTART_TIMEOUT).await?)
+        };
+        let Err(error) = restart.await else { return true };
+        self.record_driver_error(&error);
+        // The requester reads the cause from this report.
+        let _ = self.report_role(driver, CopyRole::Unknown).await;
+        false
+    }
+
+    /// The ledger would refuse the promotion too, but only after its preparation has started the
+    /// server under the operator's hands.
+    pub(super) async fn require_not_paused(&self) -> Result<(), CopyError> {
+        let is_paused = self.read_copy_snapshot().await.is_some_and(|snapshot| {
+            let data = &snapshot.facts.data;
+            data.is_paused(&self.local_copy)
+                && data.latest_fork().is_none_or(|fork| fork.copy != self.local_copy)
+        });
+        if is_paused { Err(CopyError::Paused) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,39 @@
+//! Has the driver restore Tierce's settings of the server (O6), beside the polls.
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::data::DriverError;
+use crate::data::driver::DataDriver;
+use crate::limits::{STORE_RECONCILE_INTERVAL, STORE_RECONCILE_TIMEOUT};
+
+#[derive(Default)]
+pub(super) struct SettingsReconciler {
+    /// Has at most one task.
+    pending: JoinSet<Result<(), DriverError>>,
+    last_started_at: Option<Instant>,
+    has_failed_once: bool,
+    fault: Option<String>,
+}
+
+impl SettingsReconciler {
+    /// Starts a repair if one is due. Returns the error if the last two have failed: a single
+    /// failure is normal when the server changes its role.
+    pub(super) fn poll(&mut self, driver: &DataDriver, is_wanted: bool) -> Option<String> {
+        if !is_wanted {
+            *self = Self::default();
+            return None;
+        }
+        if let Some(Ok(result)) = self.pending.try_join_next() {
+            let had_failed = std::mem::replace(&mut self.has_failed_once, result.is_err());
+            self.fault = result.err().filter(|_| had_failed).map(|error| error.to_string());
+        }
+        let is_due = self.last_started_at.is_none_or(|at| at.elapsed() >= STORE_RECONCILE_INTERVAL);
+        if is_due && self.pending.is_empty() {
+            let driver = driver.clone();
+            self.last_started_at = Some(Instant::now());
+            self.pending.spawn(async move { driver.reconcile(STORE_RECONCILE_TIMEOUT).await });
+        }
+        self.fault.clone()
+    }
+}

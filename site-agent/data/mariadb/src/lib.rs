@@ -1,0 +1,356 @@
+//! The data driver for MariaDB.
+
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
+mod primary;
+mod rejoin;
+mod session;
+mod settings;
+mod setup;
+mod standby;
+mod status;
+#[cfg(test)]
+mod tests;
+mod tools;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tierce_driver_api::host::FileChange;
+use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until};
+use tierce_driver_api::{
+    Context as _, DetachOutcome, Driver, Error, Host, Peer, Profile, Result, SavedData,
+    ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
+};
+use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation};
+use tokio::time::{Instant, sleep};
+
+use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
+use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
+pub use crate::setup::set_up;
+use crate::status::{FILTER_PROBLEM, LogRecord, ServerStatus};
+
+/// While this file is missing, the server has not been promoted since the driver started it.
+const PROMOTED_FILE: &str = "tierce.promoted";
+const LOG_RECORD_FILE: &str = "tierce.binlog";
+
+#[derive(Default)]
+struct CachedOptions {
+    file_times: Option<Vec<(i64, i64)>>,
+    options: Options,
+}
+
+pub struct Mariadb {
+    spec: StoreSpec,
+    settings: Settings,
+    host: Host,
+    /// One for `observe` and one for actions, so that both work on a full server.
+    idle_sessions: RefCell<Vec<Session>>,
+    cached_options: RefCell<CachedOptions>,
+}
+
+impl Mariadb {
+    async fn take_session(&self) -> Result<Session> {
+        let pop = || self.idle_sessions.borrow_mut().pop();
+        while let Some(mut session) = pop() {
+            if session.is_alive().await {
+                return Ok(session);
+            }
+        }
+        let Settings { socket, user, directory, .. } = &self.settings;
+        let name = socket.display().to_string();
+        let mut session = Session::connect(socket, user).await.context(name.clone())?;
+        let answer = session.run(&["select @@datadir directory"]).await?;
+        ensure!(
+            is_same_file(Path::new(answer.text("directory")), directory),
+            "the server at {name} has another data directory"
+        );
+        Ok(session)
+    }
+
+    /// Closes the session if `work` fails or is cancelled, because it may still hold a lock.
+    async fn with_session<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut Session) -> Result<T>,
+    ) -> Result<T> {
+        let mut session = self.take_session().await?;
+        let result = work(&mut session).await?;
+        let mut idle = self.idle_sessions.borrow_mut();
+        idle.push(session);
+        idle.truncate(2);
+        Ok(result)
+    }
+
+    /// Reads the record first, so that it is never newer than the log that it is compared with.
+    async fn read_status(&self, session: &mut Session) -> Result<ServerStatus> {
+        let path = self.settings.directory.join(LOG_RECORD_FILE);
+        let log_record = blocking(move || match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            text => LogRecord::parse(&text?).map(Some).context("the file is damaged"),
+        });
+        let log_record = log_record.await.context(LOG_RECORD_FILE)?;
+        let mut status = session.status().await?;
+        let first_log = sibling(&status.log_basename, "000001");
+        let log_created_at = blocking(move || {
+            let mut time = [0; 4];
+            let read = fs::File::open(first_log).and_then(|log| log.read_exact_at(&mut time, 4));
+            Ok(read.ok().map(|()| u32::from_le_bytes(time)))
+        });
+        (status.log_record, status.log_created_at) = (log_record, log_created_at.await?);
+        Ok(status)
+    }
+
+    async fn is_running(&self) -> Result<bool> {
+        self.host.is_running(&self.settings.directory).await
+    }
+
+    async fn find_problem(&self, session: &mut Session) -> Result<Option<String>> {
+        let file_times = Some(self.settings.option_file_times());
+        if self.cached_options.borrow().file_times != file_times {
+            let options = match self.settings.read_options().await {
+                Ok(options) => options,
+                Err(error) => return Ok(Some(format!("its option files are invalid: {error:#}"))),
+            };
+            self.cached_options.replace(CachedOptions { file_times, options });
+        }
+        if let Some(problem) = self.cached_options.borrow().options.boot_problem() {
+            return Ok(Some(problem.to_owned()));
+        }
+        session.find_problem(self.spec.local_copy.as_str(), &self.settings.user).await
+    }
+
+    async fn observe_server(&self, session: &mut Session) -> Result<StoreObservation> {
+        let mut status = self.read_status(session).await?;
+        if let Some(id) = status.semi_sync.overdue_query_id {
+            // The age is that of the statement, which may only just have begun its commit.
+            sleep(Duration::from_millis(200)).await;
+            let still_waits = format!("query_id = {id} and {AWAITS_STANDBY}");
+            if session.find_sessions(&still_waits).await?.is_empty() {
+                status.semi_sync.overdue_query_id = None;
+            }
+        }
+        let mut observation = status.to_observation(&self.spec.other_copies().collect::<Vec<_>>());
+        if observation.problem.is_none() {
+            observation.problem = self.find_problem(session).await?;
+        }
+        Ok(observation)
+    }
+
+    async fn stop_server(&self) -> Result<()> {
+        self.host.signal_server(&self.settings.directory, Signal::SIGTERM).await?;
+        let has_stopped = async || Ok(!self.is_running().await?);
+        ensure!(wait_until(Duration::from_mins(10), has_stopped).await?, "MariaDB does not stop");
+        Ok(())
+    }
+
+    fn log_length(&self) -> u64 {
+        self.settings.log.metadata().map_or(0, |log| log.len())
+    }
+
+    /// Quotes the last error that the server has logged after byte `log_start`.
+    fn start_error(&self, log_start: u64) -> Error {
+        let mut tail = vec![0; 1 << 16];
+        let log = fs::File::open(&self.settings.log);
+        let length = log.and_then(|log| log.read_at(&mut tail, log_start)).unwrap_or(0);
+        let tail = String::from_utf8_lossy(&tail[..length]);
+        let mut errors = tail.lines().filter_map(|line| Some(line.split_once("[ERROR] ")?.1));
+        match errors.rfind(|error| *error != "Aborting") {
+            Some(error) => anyhow!("MariaDB does not start: {error}"),
+            None => anyhow!(
+                "MariaDB does not start; see its journal or {}",
+                self.settings.log.display()
+            ),
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Driver for Mariadb {
+    fn profile(spec: &StoreSpec) -> Result<Profile> {
+        let settings = Settings::parse(&spec.params)?;
+        let overrides = vec![format!("Environment=\"MYSQLD_OPTS={STANDBY_OPTIONS}\"")];
+        let socket_folder = settings.socket.parent().map(Path::to_owned);
+        Ok(Profile {
+            user: settings.user,
+            directory: settings.directory,
+            process_names: &["mariadbd", "mysqld"],
+            directory_option: "--datadir=",
+            secret_files: vec![settings.credentials],
+            creatable_paths: socket_folder.into_iter().chain([settings.log]).collect(),
+            unit: settings.unit.map(|name| ServiceUnit { name, overrides }),
+            ..Profile::default()
+        })
+    }
+
+    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+        Ok(Self {
+            settings: Settings::parse(&spec.params)?,
+            spec,
+            host,
+            idle_sessions: RefCell::default(),
+            cached_options: RefCell::default(),
+        })
+    }
+
+    async fn observe(&self) -> Result<StoreObservation> {
+        let error = match self.with_session(async |s| self.observe_server(s).await).await {
+            Ok(observation) => return Ok(observation),
+            Err(error) => error,
+        };
+        let (mut observation, directory) = (StoreObservation::default(), &self.settings.directory);
+        if is_busy(&error) {
+            observation.health = StoreHealth::Busy;
+        } else if !self.is_running().await? {
+            let mut entries = fs::read_dir(directory).with_context(|| {
+                format!("cannot read {}; for a new standby, create it empty", directory.display())
+            })?;
+            observation.role = entries.next().map_or(CopyRole::Empty, |_| CopyRole::Stopped);
+        } else if is_not_listening(&error) && !directory.join(PROMOTED_FILE).try_exists()? {
+            observation.role = CopyRole::Starting;
+        } else {
+            return Err(error);
+        }
+        Ok(observation)
+    }
+
+    async fn check(&self) -> Result<Vec<String>> {
+        let options = self.settings.read_options().await?;
+        let mut problems = BTreeSet::from_iter(options.boot_problem().map(str::to_owned));
+        let server = self.with_session(async |session| {
+            problems.extend(self.find_problem(session).await?);
+            problems.extend(session.run(&[DUMP_PROBLEMS]).await?.all("problem").to_vec());
+            ensure!(!session.status().await?.has_filter, FILTER_PROBLEM);
+            Ok(())
+        });
+        let errors = [
+            server.await.err().filter(|error| !is_not_listening(error) && !is_busy(error)),
+            self.settings.check_layout(&options).err(),
+            self.read_login().await.err(),
+            self.spec.addresses.values().find_map(|address| split_address(address).err()),
+        ];
+        problems.extend(errors.iter().flatten().map(|error| format!("{error:#}")));
+        Ok(problems.into_iter().collect())
+    }
+
+    async fn reconcile(&self) -> Result<()> {
+        const RESTORE_DURABILITY: &str = "begin not atomic
+            if @@sync_binlog <> 1 then set global sync_binlog = 1; end if;
+            if @@sync_relay_log <> 1 then set global sync_relay_log = 1; end if;
+            if not @@gtid_strict_mode then set global gtid_strict_mode = 1; end if;
+            if @@innodb_flush_log_at_trx_commit in (0, 2)
+                then set global innodb_flush_log_at_trx_commit = 1; end if;
+            end";
+        self.with_session(async |session| {
+            // Opens the second session while there is room. A full server is reported as busy.
+            let _ = self.with_session(async |_| Ok(())).await;
+            session.run(&[RESTORE_DURABILITY]).await?;
+            let status = self.read_status(session).await?;
+            // After a restart, acknowledged commits may be only in the relay log. The copy cannot
+            // take over until its position has them, and no `follow` comes without a primary.
+            let source = status.source.as_ref().filter(|_| status.is_read_only);
+            if source.is_some_and(|source| !source.is_applying && source.error.is_empty()) {
+                self.stop_following(session).await?;
+            }
+            // The ledger drops the standby before the agent switches semi-sync off (D6).
+            if !status.is_read_only && !status.semi_sync.is_enabled {
+                self.renumber_reset_log(session, &status).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// A long recovery goes on after this returns, and the copy's role is then `starting`.
+    async fn start(&self) -> Result<()> {
+        if self.is_running().await? {
+            return Ok(());
+        }
+        let settings = &self.settings;
+        FileChange::Remove(settings.directory.join(PROMOTED_FILE)).apply()?;
+        if let Some(folder) = settings.socket.parent().filter(|folder| !folder.exists()) {
+            self.host.change_file(FileChange::CreateDir(folder.into(), 0o755)).await?;
+        }
+        let log_start = self.log_length();
+        self.host.start_server(settings.server_command(), &settings.log).await?;
+        let answers = async || Ok(self.take_session().await.is_ok());
+        let limit = Duration::from_secs(3);
+        let has_answered = tokio::time::timeout(limit, wait_until(Duration::MAX, answers)).await;
+        if has_answered.is_ok() || self.is_running().await? {
+            return Ok(());
+        }
+        Err(self.start_error(log_start))
+    }
+
+    async fn restart(&self) -> Result<()> {
+        if self.is_running().await? {
+            self.detach().await?;
+            self.stop_server().await?;
+        }
+        self.start().await
+    }
+
+    async fn follow(&self, upstream: &Peer) -> Result<()> {
+        self.with_session(async |session| self.start_following(session, upstream).await).await
+    }
+
+    async fn detach(&self) -> Result<DetachOutcome> {
+        self.with_session(async |session| self.stop_following(session).await).await?;
+        Ok(DetachOutcome::Detached)
+    }
+
+    async fn promote(&self, timeline: u32) -> Result<()> {
+        self.with_session(async |session| self.begin_timeline(session, timeline).await).await
+    }
+
+    async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
+        const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+        loop {
+            match self.with_session(async |session| self.end_writes(session).await).await {
+                Err(_) if !self.is_running().await? => return Ok(()),
+                Err(_) if Instant::now() + 2 * RETRY_INTERVAL < deadline => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
+        if standbys.is_empty() {
+            return self.with_session(primary::disable_semi_sync).await;
+        }
+        // Any replica's acknowledgement releases a commit, so it proves nothing about one of many.
+        ensure!(
+            standbys.len() == 1 && self.spec.other_copies().count() == 1,
+            "MariaDB can wait for only one standby, so max-loss = \"0\" needs exactly two sites"
+        );
+        self.enable_semi_sync().await
+    }
+
+    async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
+        self.save_transactions_and_replace(source, shared_offset).await
+    }
+
+    async fn seed(&self, source: &Peer) -> Result<SavedData> {
+        self.save_copy_and_replace(source).await
+    }
+
+    async fn snapshot(&self, target: &Path) -> Result<Vec<PathBuf>> {
+        let Settings { directory, socket, .. } = &self.settings;
+        let copy = target.join(directory.strip_prefix("/")?);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&copy)?;
+        let target = path_option("target-dir", &copy);
+        let mut backup = self.settings.tool("mariadb-backup");
+        backup.args(["--backup", &target, &path_option("socket", socket)]);
+        run(backup.arg(path_option("tmpdir", &std::env::temp_dir()))).await?;
+        run(Command::new("mariadb-backup").args(["--no-defaults", "--prepare", &target])).await?;
+        Ok(vec![directory.clone()])
+    }
+}

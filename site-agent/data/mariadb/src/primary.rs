@@ -1,0 +1,157 @@
+//! Promotes and demotes the server, and makes its commits wait for the standby.
+//!
+//! `read_only` does not stop the driver. So it writes only under the user lock `tierce`, and a
+//! demotion takes that lock first.
+
+use std::time::Duration;
+
+use tierce_driver_api::tools::{blocking, write_file};
+use tierce_driver_api::{Context as _, Result, ensure};
+use tokio::time::timeout;
+
+use crate::session::{Session, quote};
+use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
+use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
+
+const READ_LOCK: &str = "flush no_write_to_binlog tables with read lock";
+const RELEASE_LOCK: &str = "do release_lock('tierce')";
+const LOG_SENDERS: &str = "command = 'Binlog Dump'";
+pub(crate) const DISABLE_SEMI_SYNC: &str = "set global rpl_semi_sync_master_enabled = 0";
+
+async fn acquire_lock(session: &mut Session) -> Result<()> {
+    let answer = session.run(&["select get_lock('tierce', 3600) acquired"]).await?;
+    ensure!(answer.flag("acquired")?, "another session holds the lock `tierce`");
+    Ok(())
+}
+
+pub(crate) async fn disable_semi_sync(session: &mut Session) -> Result<()> {
+    session.run(&[DISABLE_SEMI_SYNC]).await?;
+    // The connection of a standby that has not answered may be dead. A live one comes back.
+    session.kill_sessions(LOG_SENDERS).await.map(drop)
+}
+
+impl Mariadb {
+    /// A session takes on `tx_read_only` before its login, so those that are logging in end too.
+    async fn end_client_sessions(&self, session: &mut Session) -> Result<()> {
+        let clients = format!(
+            "command not in ('Binlog Dump', 'Daemon') and user not in ({}, 'system user')",
+            quote(&self.settings.user)
+        );
+        session.end_sessions(&clients).await
+    }
+
+    async fn write_log_record(&self, record: LogRecord) -> Result<()> {
+        write_file(&self.settings.directory.join(LOG_RECORD_FILE), record.encode()).await
+    }
+
+    /// `KILL` ends a commit's wait for the standby, and the commit then succeeds. So a session is
+    /// killed only under a lock that proves that no commit is under way.
+    pub(crate) async fn end_writes(&self, session: &mut Session) -> Result<()> {
+        acquire_lock(session).await?;
+        let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
+        if !answer.flag("demoted")? {
+            let mut limit = Duration::from_millis(200);
+            while !session.try_for(limit, READ_LOCK).await? {
+                // Unlike the read lock, this one does not wait for a long UPDATE.
+                if session.try_for(limit, "backup stage start").await? {
+                    if session.try_for(limit, "backup stage block_commit").await? {
+                        self.end_client_sessions(session).await?;
+                    }
+                    session.run(&["backup stage end"]).await?;
+                }
+                limit *= 2;
+            }
+            session.run(&["set global tx_read_only = 1"]).await?;
+            self.end_client_sessions(session).await?;
+            session.run(&["set global read_only = 1", "unlock tables"]).await?;
+        }
+        session.run(&[RELEASE_LOCK]).await.map(drop)
+    }
+
+    pub(crate) async fn begin_timeline(&self, session: &mut Session, timeline: u32) -> Result<()> {
+        acquire_lock(session).await?;
+        let status = self.read_status(session).await?;
+        ensure!(status.source.is_none(), "it still follows another server");
+        ensure!(!status.has_filter, FILTER_PROBLEM);
+        if !self.renumber_reset_log(session, &status).await? {
+            let created_at = status.log_created_at.unwrap_or(0);
+            let record = LogRecord { created_at, ..LogRecord::default() };
+            if status.log_record != Some(record) {
+                self.write_log_record(record).await?;
+            }
+        }
+        let marker = self.settings.directory.join(PROMOTED_FILE);
+        blocking(move || Ok(std::fs::write(marker, "")?)).await?;
+        let position = status.position();
+        if position.timeline != timeline {
+            let last = position.offset.max(status.logged.sequence).max(status.applied.sequence);
+            let next = last.checked_add(1).context("its sequence numbers are used up")?;
+            let was_waiting = status.semi_sync.is_enabled;
+            // The first transaction does not wait for a standby, because none may be there.
+            let statements = [
+                DISABLE_SEMI_SYNC,
+                &format!("set gtid_seq_no = {next}"),
+                &format!(
+                    "update tierce.copy
+                    set timeline = {timeline}, began = {next}, server = @@server_id"
+                ),
+                &format!("set global rpl_semi_sync_master_enabled = {was_waiting}"),
+            ];
+            session.run(&statements).await?;
+        }
+        // The standby's sessions would be read-only for ever.
+        session.run(&["set global tx_read_only = 0"]).await?;
+        self.end_client_sessions(session).await?;
+        session.run(&["set global read_only = 0", RELEASE_LOCK]).await.map(drop)
+    }
+
+    pub(crate) async fn enable_semi_sync(&self) -> Result<()> {
+        // The timeout is 31 years.
+        const ENABLE: &str = "set global rpl_semi_sync_master_timeout = 1000000000000,
+            global rpl_semi_sync_master_wait_no_slave = 1,
+            global rpl_semi_sync_master_wait_point = AFTER_SYNC,
+            global rpl_semi_sync_master_enabled = 1";
+        let mut session = self.take_session().await?;
+        session.run(&[ENABLE]).await?;
+        let status = self.read_status(&mut session).await?;
+        if status.is_read_only || status.is_locked || status.has_proof() {
+            return Ok(());
+        }
+        acquire_lock(&mut session).await?;
+        let proof = quote(&status.expected_proof());
+        // This commit waits for as long as the standby is away, so it must outlive the action.
+        let commit = tokio::task::spawn_local(async move {
+            let update = format!("update tierce.copy set proof = {proof} where not @@read_only");
+            session.run(&[&update, RELEASE_LOCK]).await.map(|_| session)
+        });
+        if let Ok(outcome) = timeout(Duration::from_millis(200), commit).await {
+            self.idle_sessions.borrow_mut().push(outcome??);
+        }
+        Ok(())
+    }
+
+    /// Begins the log again beyond all earlier offsets, so that no standby can continue across the
+    /// hole that `RESET MASTER` has left. Returns false if there was no reset.
+    pub(crate) async fn renumber_reset_log(
+        &self,
+        session: &mut Session,
+        status: &ServerStatus,
+    ) -> Result<bool> {
+        let Some(sequence) = status.offset_after_reset() else { return Ok(false) };
+        let record = status.log_record.unwrap_or_default();
+        self.write_log_record(LogRecord { is_renumbering: true, ..record }).await?;
+        let start = Gtid { domain: status.domain, server_id: status.server_id, sequence }.encode();
+        // The server would also accept a standby that is exactly at its own old replica position.
+        session.run(&[&format!("set global gtid_slave_pos = '{start}'")]).await?;
+        let is_locked = session.try_for(Duration::from_secs(1), READ_LOCK).await?;
+        ensure!(is_locked, "a long write delays the repair after RESET MASTER");
+        session
+            .run(&["reset master", &format!("set global gtid_binlog_state = '{start}'")])
+            .await?;
+        session.end_sessions(LOG_SENDERS).await?;
+        let created_at = self.read_status(session).await?.log_created_at.unwrap_or(0);
+        let record = LogRecord { created_at, base_offset: sequence, is_renumbering: false };
+        self.write_log_record(record).await?;
+        session.run(&["unlock tables"]).await.map(|_| true)
+    }
+}

@@ -1,0 +1,259 @@
+//! Saves a copy's own writes, and replaces the copy with a dump of the primary.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tierce_driver_api::host::FileChange::{CreateDir, CreateFile, Remove, Rename};
+use tierce_driver_api::tools::{run, sibling, timestamp, wait_until};
+use tierce_driver_api::{Context as _, Driver as _, Peer, Result, SavedData, bail, ensure};
+use tierce_ticket::data::Position;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Mariadb;
+use crate::session::{DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, quote};
+use crate::settings::{Settings, path_option, split_address};
+use crate::status::{Gtid, ServerStatus};
+use crate::tools::{run_piped, tool_with_options};
+
+pub(crate) const STAGING_SUFFIX: &str = "seeding";
+
+/// A new copy is flushed once, when it is complete.
+const NO_SYNC_OPTIONS: [&str; 2] = ["--debug-no-sync", "--innodb-flush-log-at-trx-commit=0"];
+
+/// The primary, reached with MariaDB's own tools, which honour every option in the credentials.
+struct SeedSource<'a> {
+    host: &'a str,
+    port: u16,
+    credentials: String,
+}
+
+impl SeedSource<'_> {
+    fn tool(&self, name: &str) -> Result<Command> {
+        let mut tool = tool_with_options(name, &self.credentials)?;
+        tool.args(["--protocol=tcp", "-h", self.host]);
+        tool.arg(format!("--port={}", self.port));
+        Ok(tool)
+    }
+
+    async fn query(&self, query: &str) -> Result<String> {
+        let mut client = self.tool("mariadb")?;
+        client.args(["--connect-timeout=3", "--skip-print-query-on-error", "-BNe", query]);
+        run_piped(client).await
+    }
+
+    /// Returns once the primary has had no session for a minute that may be the dump. The tool
+    /// itself would wait for hours for a primary that has lost its power.
+    async fn wait_for_lost_dump(&self) {
+        let query = format!(
+            "select id from {OTHER_SESSIONS} and command <> 'Binlog Dump'
+            and user = substring_index(user(), '@', 1)"
+        );
+        let mut seen_at = Instant::now();
+        while seen_at.elapsed() < Duration::from_mins(1) {
+            sleep(Duration::from_secs(5)).await;
+            match timeout(Duration::from_secs(10), self.query(&query)).await {
+                Ok(Ok(ids)) if !ids.is_empty() => seen_at = Instant::now(),
+                // A primary that refuses one more connection is alive.
+                Ok(Err(error)) if error.to_string().contains("1040") => seen_at = Instant::now(),
+                _ => {}
+            }
+        }
+    }
+
+    async fn dump_into(&self, target: &Settings) -> Result<()> {
+        const DUMP_OPTIONS: &str = "--all-databases --single-transaction --gtid --master-data \
+            --routines --events --dump-history --hex-blob --max-allowed-packet=1G";
+        let (reader, writer) = std::io::pipe()?;
+        let mut dump = self.tool("mariadb-dump")?;
+        dump.args(DUMP_OPTIONS.split(' ')).stdout(writer);
+        let mut load = Command::new("mariadb");
+        load.args(["--no-defaults", "--binary-mode", "--batch", "--max-allowed-packet=1G"])
+            .args(["--skip-print-query-on-error", "--user", &target.user])
+            .arg(format!("--init-command={SESSION_SETTINGS}, sql_log_bin = 0"))
+            .arg(path_option("socket", &target.socket))
+            .stdin(reader)
+            .stdout(Stdio::null());
+        let pipeline = async { tokio::join!(run_piped(dump), run_piped(load)) };
+        tokio::select! {
+            outcomes = pipeline => match outcomes {
+                (Err(dump), Err(load)) => bail!("{load}; {dump}"),
+                (dump, load) => dump.and(load).map(drop),
+            },
+            () = self.wait_for_lost_dump() => bail!("the primary sends no more data"),
+        }
+    }
+}
+
+fn sync_tree(directory: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            sync_tree(&path)?;
+        } else if path.is_file() {
+            File::open(path)?.sync_all()?;
+        }
+    }
+    tierce_sys::fs::sync_dir(directory)
+}
+
+/// Recognizes the header of a GTID event in the output of `mariadb-binlog`.
+pub(crate) fn begins_transaction(line: &[u8]) -> bool {
+    matches!(line, [b'#', b'0'..=b'9', ..]) && line.windows(6).any(|word| word == b"\tGTID ")
+}
+
+impl Mariadb {
+    /// Refuses a copy that would be inconsistent, or that would overwrite files of the old one.
+    async fn check_seed<'a>(&self, peer: &'a Peer) -> Result<SeedSource<'a>> {
+        let (host, port) = split_address(&peer.address)?;
+        let source = SeedSource { host, port, credentials: self.read_credentials().await? };
+        self.settings.check_layout(&self.settings.read_options().await?)?;
+        let problem = source.query(DUMP_PROBLEMS).await?;
+        ensure!(problem.is_empty(), "the primary cannot be copied: {}", problem.trim());
+        Ok(source)
+    }
+
+    /// Fills a new data directory, with a server that no client can reach.
+    async fn load_dump(&self, source: &SeedSource<'_>, directory: &Path) -> Result<()> {
+        let socket = directory.join("seed.sock");
+        let staging = Settings { directory: directory.into(), socket, ..self.settings.clone() };
+        let mut install = staging.tool("mariadb-install-db");
+        install.arg(format!("--auth-root-socket-user={}", staging.user));
+        install.args(["--skip-test-db", "--skip-name-resolve", "--skip-log-bin"]);
+        run(install.arg("--skip-transaction-read-only").args(NO_SYNC_OPTIONS)).await?;
+
+        let mut server = staging.server_command();
+        server.args(["--skip-networking", "--max-allowed-packet=1G"]).args(NO_SYNC_OPTIONS);
+        server.arg(path_option("pid-file", &directory.join("seed.pid")));
+        let log_start = self.log_length();
+        let serve = async { run(&mut server).await.map_err(|_| self.start_error(log_start)) };
+        let load = async {
+            let connect = || Session::connect(&staging.socket, &staging.user);
+            wait_until(Duration::from_mins(10), async || Ok(connect().await.is_ok())).await?;
+            let mut session = connect().await?;
+            source.dump_into(&staging).await?;
+            // The server hangs if one system variable is assigned straight to the log's state.
+            let statements = [
+                "reset slave all",
+                "set @position = @@gtid_slave_pos",
+                "set global gtid_binlog_state = @position",
+            ];
+            session.run(&statements).await?;
+            self.host.signal_server(directory, Signal::SIGTERM).await
+        };
+        tokio::try_join!(serve, load)?;
+        Ok(sync_tree(directory)?)
+    }
+
+    /// The server of an interrupted attempt may still write there.
+    async fn remove_staging(&self, staging: &Path) -> Result<()> {
+        self.host.signal_server(staging, Signal::SIGKILL).await?;
+        wait_until(Duration::from_mins(1), async || Ok(!self.host.is_running(staging).await?))
+            .await?;
+        self.host.change_file(Remove(staging.into())).await
+    }
+
+    /// Moves the old copy to `old_copy`, but only when the new one is complete.
+    async fn replace_copy(&self, source: &SeedSource<'_>, old_copy: &Path) -> Result<()> {
+        let directory = &self.settings.directory;
+        let staging = sibling(directory, STAGING_SUFFIX);
+        self.host.change_file(CreateFile(self.settings.log.clone(), 0o640)).await?;
+        self.remove_staging(&staging).await?;
+        self.host.change_file(CreateDir(staging.clone(), 0o700)).await?;
+        // The machine may have memory for only one server.
+        self.stop_server().await?;
+        if let Err(error) = Box::pin(self.load_dump(source, &staging)).await {
+            let _ = self.remove_staging(&staging).await;
+            return Err(error);
+        }
+        ensure!(!self.is_running().await?, "somebody has started the old server meanwhile");
+        if directory.exists() && fs::read_dir(directory)?.next().is_some() {
+            self.host.change_file(Rename(directory.clone(), old_copy.into())).await?;
+        }
+        self.host.change_file(Rename(staging, directory.clone())).await
+    }
+
+    /// A failure here must not hide where the old copy is. The agent repeats both steps.
+    async fn try_start_and_follow(&self, peer: &Peer) {
+        if self.start().await.is_ok() {
+            let _ = self.follow(peer).await;
+        }
+    }
+
+    pub(crate) async fn save_copy_and_replace(&self, peer: &Peer) -> Result<SavedData> {
+        let saved = sibling(&self.settings.directory, &format!("saved-{}", timestamp()));
+        self.replace_copy(&self.check_seed(peer).await?, &saved).await?;
+        self.try_start_and_follow(peer).await;
+        Ok(SavedData { path: saved.exists().then_some(saved), transactions: None })
+    }
+
+    /// Writes the transactions after `shared_offset` to `target`, and returns their number.
+    async fn export_transactions(
+        &self,
+        status: &ServerStatus,
+        shared_offset: u64,
+        target: &Path,
+    ) -> Result<u64> {
+        let mut session = self.take_session().await?;
+        let logs = session.run(&["show binary logs"]).await?;
+        let logs = logs.all("Log_name");
+        let mut first = logs.len();
+        loop {
+            first = first
+                .checked_sub(1)
+                .context("the binary log since the fork is gone, so it must be reseeded")?;
+            let query = format!("select binlog_gtid_pos({}, 4) gtid", quote(&logs[first]));
+            if Gtid::parse(session.run(&[&query]).await?.text("gtid"))?.sequence <= shared_offset {
+                break;
+            }
+        }
+        let mut export = Command::new("mariadb-binlog");
+        export
+            .args(["--no-defaults", "--verbose", "--skip-gtid-strict-mode", "--start-position"])
+            .arg(Gtid { sequence: shared_offset, ..status.logged }.encode())
+            .args(logs[first..].iter().map(|log| self.settings.directory.join(log)))
+            .stdin(Stdio::null())
+            .stdout(File::options().write(true).truncate(true).open(target)?);
+        let outcome = run_piped(export).await;
+        outcome.with_context(|| format!("it cannot save its writes in {}", target.display()))?;
+        let file = File::open(target)?;
+        file.sync_all()?;
+        let mut count = 0;
+        for line in BufReader::new(file).split(b'\n') {
+            count += u64::from(begins_transaction(&line?));
+        }
+        ensure!(
+            count >= status.position().offset.saturating_sub(shared_offset),
+            "its binary log has only {count} of its own transactions, so it must be reseeded"
+        );
+        Ok(count)
+    }
+
+    /// MariaDB cannot undo transactions. So the copy's own ones are saved as SQL, and it is seeded.
+    pub(crate) async fn save_transactions_and_replace(
+        &self,
+        peer: &Peer,
+        shared_offset: u64,
+    ) -> Result<SavedData> {
+        let source = self.check_seed(peer).await?;
+        let status = self.with_session(async |session| self.read_status(session).await).await?;
+        let Position { timeline, offset } = status.position();
+        let beside = |suffix: &str| sibling(&self.settings.directory, suffix);
+        let (partial, saved) =
+            (beside("saving"), beside(&format!("saved-{timeline}-{offset}.sql")));
+        self.host.change_file(CreateFile(partial.clone(), 0o600)).await?;
+        let count = self.export_transactions(&status, shared_offset, &partial).await;
+        let finish = if count.is_ok() { Rename(partial, saved.clone()) } else { Remove(partial) };
+        self.host.change_file(finish).await?;
+        let transactions = Some(count?);
+        let old_copy = beside("rewound");
+        self.host.change_file(Remove(old_copy.clone())).await?;
+        self.replace_copy(&source, &old_copy).await?;
+        self.host.change_file(Remove(old_copy)).await?;
+        self.try_start_and_follow(peer).await;
+        Ok(SavedData { path: Some(saved), transactions })
+    }
+}

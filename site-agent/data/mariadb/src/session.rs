@@ -1,0 +1,230 @@
+//! A connection to the local server, and the queries that read its state.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use mysql_async::prelude::Queryable as _;
+use mysql_async::{Conn, IoError, OptsBuilder, Row, ServerError, Value};
+use tierce_driver_api::tools::wait_until;
+use tierce_driver_api::{Error, Result};
+
+use crate::status::{Columns, ServerStatus};
+
+/// Overrides the server's defaults, which are meant for applications.
+pub(crate) const SESSION_SETTINGS: &str = "set max_statement_time = 0, tx_read_only = 0, \
+    autocommit = 1, sql_mode = '', wait_timeout = 31536000, sql_safe_updates = 0, \
+    sql_select_limit = 18446744073709551615";
+
+pub(crate) const OTHER_SESSIONS: &str =
+    "information_schema.processlist where id <> connection_id()";
+pub(crate) const AWAITS_STANDBY: &str = "state like 'Waiting for semi-sync ACK%'";
+
+/// Selects why a dump would not be a true copy.
+pub(crate) const DUMP_PROBLEMS: &str = "select 'it has several GTID domains' problem from dual
+        where @@gtid_binlog_pos like '%,%'
+    union select concat('only InnoDB is supported, and ', table_schema, '.', table_name,
+        ' uses ', engine) from information_schema.tables where engine <> 'InnoDB'
+        and table_schema not in ('mysql', 'sys', 'information_schema', 'performance_schema')
+    union select concat('a dump rounds FLOAT to six digits; make ', table_schema, '.',
+        table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
+        join information_schema.tables using (table_schema, table_name)
+        where data_type = 'float' and numeric_scale is null and engine = 'InnoDB'
+    limit 1";
+
+const ER_CON_COUNT_ERROR: u16 = 1040;
+const ER_NO_SUCH_THREAD: u16 = 1094;
+const ER_CANT_CREATE_THREAD: u16 = 1135;
+const ER_TOO_MANY_USER_CONNECTIONS: u16 = 1203;
+const ER_LOCK_WAIT_TIMEOUT: u16 = 1205;
+const ER_STATEMENT_TIMEOUT: u16 = 1969;
+
+/// Returns a string literal of SQL.
+pub(crate) fn quote(text: &str) -> String {
+    Value::from(text).as_sql(false)
+}
+
+/// The library's wrappers repeat the text of their cause.
+fn unwrap_error(error: mysql_async::Error) -> Error {
+    match error {
+        mysql_async::Error::Server(error) => error.into(),
+        mysql_async::Error::Io(IoError::Io(error)) => error.into(),
+        error => error.into(),
+    }
+}
+
+fn has_code(error: &Error, codes: &[u16]) -> bool {
+    error.downcast_ref::<ServerError>().is_some_and(|error| codes.contains(&error.code))
+}
+
+fn io_error_kind(error: &Error) -> Option<ErrorKind> {
+    error.downcast_ref().map(std::io::Error::kind)
+}
+
+pub(crate) fn is_not_listening(error: &Error) -> bool {
+    matches!(io_error_kind(error), Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused))
+}
+
+pub(crate) fn is_busy(error: &Error) -> bool {
+    has_code(error, &[ER_CON_COUNT_ERROR, ER_CANT_CREATE_THREAD, ER_TOO_MANY_USER_CONNECTIONS])
+        || io_error_kind(error) == Some(ErrorKind::WouldBlock)
+}
+
+fn append_row(columns: &mut Columns, row: &Row) {
+    for (index, column) in row.columns_ref().iter().enumerate() {
+        let value = match row.as_ref(index) {
+            Some(Value::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+            _ => String::new(),
+        };
+        columns.0.entry(column.name_str().into_owned()).or_default().push(value);
+    }
+}
+
+/// Dropping a session releases its locks.
+pub(crate) struct Session(Conn);
+
+impl Session {
+    pub(crate) async fn connect(socket: &Path, user: &str) -> Result<Self> {
+        let options = OptsBuilder::default()
+            .socket(Some(socket.to_string_lossy()))
+            .user(Some(user))
+            .max_allowed_packet(Some(1 << 30))
+            .init(vec![SESSION_SETTINGS, "set names utf8mb4"]);
+        Conn::new(options).await.map(Self).map_err(unwrap_error)
+    }
+
+    pub(crate) async fn is_alive(&mut self) -> bool {
+        self.0.ping().await.is_ok()
+    }
+
+    /// Sends each statement only after the previous one has succeeded. So a cancelled action leaves
+    /// at most one statement running.
+    pub(crate) async fn run(&mut self, statements: &[&str]) -> Result<Columns> {
+        let mut columns = Columns::default();
+        for &statement in statements {
+            let rows: Vec<Row> = self.0.query(statement).await.map_err(unwrap_error)?;
+            for row in &rows {
+                append_row(&mut columns, row);
+            }
+        }
+        Ok(columns)
+    }
+
+    /// Returns false if the statement has not finished within `limit`.
+    pub(crate) async fn try_for(&mut self, limit: Duration, statement: &str) -> Result<bool> {
+        let seconds = limit.as_secs_f64();
+        let bounded = format!(
+            "set statement max_statement_time = {seconds}, lock_wait_timeout = {} for {statement}",
+            seconds.ceil()
+        );
+        match self.run(&[&bounded]).await {
+            Err(e) if has_code(&e, &[ER_LOCK_WAIT_TIMEOUT, ER_STATEMENT_TIMEOUT]) => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
+    /// Visits the rows as they arrive, also those before an error.
+    pub(crate) async fn for_each_row(
+        &mut self,
+        query: &str,
+        mut visit: impl FnMut(&Columns) -> Result<()>,
+    ) -> Result<()> {
+        let mut rows = self.0.query_iter(query).await.map_err(unwrap_error)?;
+        while let Some(row) = rows.next().await.map_err(unwrap_error)? {
+            let mut columns = Columns::default();
+            append_row(&mut columns, &row);
+            visit(&columns)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ids of the other sessions for which `condition` holds.
+    pub(crate) async fn find_sessions(&mut self, condition: &str) -> Result<Vec<u64>> {
+        let found =
+            self.run(&[&format!("select id from {OTHER_SESSIONS} and {condition}")]).await?;
+        found.all("id").iter().map(|id| Ok(id.parse()?)).collect()
+    }
+
+    /// Does not wait for their end. Returns false if there were none.
+    pub(crate) async fn kill_sessions(&mut self, condition: &str) -> Result<bool> {
+        let ids = self.find_sessions(condition).await?;
+        for id in &ids {
+            match self.run(&[&format!("kill connection {id}")]).await {
+                Err(error) if !has_code(&error, &[ER_NO_SUCH_THREAD]) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(!ids.is_empty())
+    }
+
+    /// Ends sessions, and waits until they are gone. It spares those that begin meanwhile, because
+    /// a pool would reconnect for ever.
+    pub(crate) async fn end_sessions(&mut self, condition: &str) -> Result<()> {
+        let newest = self.find_sessions("true").await?.into_iter().max().unwrap_or(0);
+        let condition = format!("id <= {newest} and {condition}");
+        wait_until(Duration::MAX, async || Ok(!self.kill_sessions(&condition).await?)).await?;
+        Ok(())
+    }
+
+    /// The order matters. Each value is read before those that must not be older than it.
+    pub(crate) async fn status(&mut self) -> Result<ServerStatus> {
+        let sessions = format!(
+            "select count(if(state = 'Commit' or {AWAITS_STANDBY}, 1, null)) committing,
+                count(if(state like 'Master has sent all binlog%', 1, null)) caught_up,
+                max(if({AWAITS_STANDBY} and time >= 5, query_id, null)) overdue
+            from {OTHER_SESSIONS}"
+        );
+        let queries = [
+            "show all slaves status",
+            "show master status",
+            "select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
+                is_used_lock('tierce') is not null locked, @@log_bin_basename log,
+                @@global.gtid_domain_id domain, @@max_connections max_connections,
+                concat(@@replicate_do_db, @@replicate_ignore_db, @@replicate_do_table,
+                    @@replicate_ignore_table, @@replicate_wild_do_table,
+                    @@replicate_wild_ignore_table, @@replicate_rewrite_db) filter",
+            &sessions,
+            "select identity, timeline, began, server, proof, @@global.server_id own_id,
+                @@rpl_semi_sync_master_enabled semi_sync,
+                @@rpl_semi_sync_master_wait_no_slave and @@rpl_semi_sync_master_timeout >= 1e12
+                    and @@rpl_semi_sync_master_wait_point = 'AFTER_SYNC' always_waits
+            from tierce.copy",
+            "show global status like 'Rpl_semi_sync_%'",
+            "show global status like 'Threads_connected'",
+            "show slave hosts",
+        ];
+        let mut columns = self.run(&queries).await?;
+        let [names, values] =
+            ["Variable_name", "Value"].map(|name| columns.0.remove(name).unwrap_or_default());
+        columns.0.extend(names.into_iter().zip(values.into_iter().map(|value| vec![value])));
+        ServerStatus::parse(&columns)
+    }
+
+    /// Returns the first setting or account that endangers the copy.
+    pub(crate) async fn find_problem(&mut self, copy: &str, user: &str) -> Result<Option<String>> {
+        let (copy, user) = (quote(copy), quote(user));
+        let query = format!(
+            "select coalesce(case
+            when not (@@log_bin and @@log_slave_updates and @@gtid_strict_mode)
+            then 'log_bin, log_slave_updates and gtid_strict_mode must be on; see 90-tierce.cnf'
+            when @@sync_binlog <> 1 or @@sync_relay_log <> 1
+                or @@innodb_flush_log_at_trx_commit in (0, 2)
+            then 'sync_binlog, sync_relay_log and innodb_flush_log_at_trx_commit must be 1'
+            when @@relay_log_recovery
+            then 'relay_log_recovery must be off: it drops acknowledged writes'
+            when not @@report_host <=> {copy} then concat('report_host must be ', {copy})
+            when @@gtid_binlog_pos like '%,%'
+            then 'it has several GTID domains, and Tierce counts only one'
+            when @@slave_parallel_threads
+            then 'slave_parallel_threads must be 0: workers are read-only'
+            when @@event_scheduler = 'ON'
+            then 'event_scheduler must be off: events write on a standby'
+            end, (select
+                concat(user, '@', host, ' can write on a standby: revoke its READ_ONLY ADMIN')
+                from mysql.global_priv where json_value(priv, '$.access') & 1 << 33
+                and not (host = 'localhost' and user in ('root', {user})) limit 1)) problem"
+        );
+        let problem = self.run(&[&query]).await?.text("problem").to_owned();
+        Ok((!problem.is_empty()).then_some(problem))
+    }
+}

@@ -1,0 +1,133 @@
+use tierce_tests::fuzz;
+use tierce_ticket::data::{Position, StoreHealth, StoreObservation};
+
+use crate::rejoin::begins_transaction;
+use crate::settings::{Options, split_address};
+use crate::status::{Columns, LogRecord, RESET_GAP, RelayLogScan, ServerStatus};
+
+/// A synchronous primary. `record` and `created` stand for the files, and `|` separates rows.
+const PRIMARY: &str = "read_only=0;own_id=1;domain=0;logged=0-1-50;applied=0-2-9;committing=0;\
+    identity=ab-cd;timeline=3;began=10;server=1;proof=3-10-0-0;locked=0;Threads_connected=3;\
+    max_connections=9;semi_sync=1;always_waits=1;Rpl_semi_sync_master_status=ON;\
+    Rpl_semi_sync_master_clients=1;Rpl_semi_sync_master_no_times=0;Rpl_semi_sync_master_no_tx=0;\
+    Host=rome;caught_up=1;record=7 0 false;created=7";
+const STANDBY: &str = "read_only=1;own_id=2;semi_sync=0;applied=0-1-49;Connection_name=rome;\
+    Slave_SQL_Running=Yes;Gtid_IO_Pos=0-1-60";
+
+fn parse_columns(text: &str) -> Columns {
+    let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
+    Columns(pairs.map(|(k, v)| (k.into(), v.split('|').map(str::to_owned).collect())).collect())
+}
+
+fn observe(changes: &str) -> Option<StoreObservation> {
+    let columns = parse_columns(&format!("{PRIMARY};{changes}"));
+    let mut status = ServerStatus::parse(&columns).ok()?;
+    status.log_record = LogRecord::parse(columns.text("record"));
+    status.log_created_at = columns.number("created").ok();
+    Some(status.to_observation(&[&"rome".parse().unwrap()]))
+}
+
+#[test]
+fn position_counts_only_what_the_copy_surely_has() {
+    for (case, role, changes, timeline, offset) in [
+        ("idle primary", "", "", 3, 50),
+        ("commits under way", "", "committing=2", 3, 48),
+        ("never before the fork", "", "committing=99", 3, 10),
+        ("demoted", "", "committing=2;read_only=1", 3, 50),
+        ("first log purged", "", "created=", 3, 50),
+        ("RESET MASTER", "", "created=8;logged=0-1-20", 3, 10 + RESET_GAP),
+        ("RESET MASTER TO 5", "", "created=;logged=", 3, 10 + RESET_GAP),
+        ("interrupted repair", "", "record=7 0 true", 3, 10 + RESET_GAP),
+        ("second reset", "", "record=6 500 false", 3, 500 + RESET_GAP),
+        ("applying", STANDBY, "", 3, 49),
+        ("stopped applier", STANDBY, "Slave_SQL_Running=No", 3, 50),
+        ("written by root", STANDBY, "logged=0-2-50", 0, 50),
+        ("reset standby", STANDBY, "created=8", 0, 50),
+    ] {
+        let position = observe(&format!("{role};{changes}")).unwrap().position;
+        assert_eq!(position, Some(Position { timeline, offset }), "{case}");
+    }
+}
+
+#[test]
+fn standby_is_synchronous_only_with_a_current_proof() {
+    for (changes, awaited, acknowledged) in [
+        ("", "rome", Some(50)),
+        ("proof=;locked=1", "rome", Some(0)),
+        ("Rpl_semi_sync_master_no_tx=1", "unproven", Some(0)),
+        ("Rpl_semi_sync_master_no_times=1", "unproven", Some(0)),
+        ("Rpl_semi_sync_master_clients=2", "unproven", Some(0)),
+        ("always_waits=0", "unproven", Some(0)),
+        ("created=8", "unproven", None),
+        ("record=7 20 false", "unproven", Some(0)),
+        ("overdue=77", "rome", None),
+        ("Host=spare", "rome", None),
+        ("semi_sync=0", "", Some(0)),
+        ("semi_sync=0;caught_up=0", "", None),
+    ] {
+        let observation = observe(changes).unwrap();
+        let names: String = observation.synchronous.iter().map(ToString::to_string).collect();
+        let offset = observation.replicas.into_values().next();
+        assert_eq!((names.as_str(), offset), (awaited, acknowledged), "{changes}");
+    }
+}
+
+#[test]
+fn observation_shows_load_duplicates_and_the_received_log() {
+    assert_eq!(observe("Threads_connected=9").unwrap().health, StoreHealth::Busy);
+    assert_eq!(observe("Host=rome|rome").unwrap().duplicate_replicas.len(), 1);
+    assert_eq!(observe(STANDBY).unwrap().log_end_offset(), 60);
+    for invalid in ["identity=a|b", "logged=0-1-x", "read_only="] {
+        assert_eq!(observe(invalid), None, "{invalid}");
+    }
+}
+
+#[test]
+fn relay_log_scan_skips_incomplete_transactions() {
+    for (events, last, first) in [
+        ("Gtid BEGIN GTID 0-1-5,Xid x", 5, None),
+        ("Gtid BEGIN GTID 0-1-6 cid=3,Xid x,Gtid BEGIN GTID 0-1-7,Query x", 6, Some(0)),
+        ("Gtid BEGIN GTID 0-1-6,Gtid BEGIN GTID 0-1-6,Query COMMIT", 6, Some(1)),
+        ("Gtid GTID 0-1-6,Query drop table t", 6, Some(0)),
+        ("Gtid XA START X'61' GTID 0-1-6,Query XA END,XA_prepare x", 6, Some(0)),
+    ] {
+        let mut scan = RelayLogScan::after(5);
+        for (byte, event) in events.split(',').enumerate() {
+            let row = format!("Pos={byte};Event_type={}", event.replacen(' ', ";Info=", 1));
+            scan.push_event(&parse_columns(&row)).unwrap();
+        }
+        let found = (scan.last_complete_offset, scan.first_unapplied.map(|first| first.byte));
+        assert_eq!(found, (last, first), "{events}");
+    }
+}
+
+#[test]
+fn address_has_an_optional_port() {
+    for (address, expected) in [
+        ("db", Some(("db", 3306))),
+        ("[::1]", Some(("::1", 3306))),
+        ("[::1]:7", Some(("::1", 7))),
+        ("::1", None),
+        ("host=db", None),
+    ] {
+        assert_eq!(split_address(address).ok(), expected);
+    }
+}
+
+#[test]
+fn fuzzed_answers_never_acknowledge_beyond_the_position() {
+    let event = "Event_type=Gtid;Info=BEGIN GTID 0-1-6;Pos=4";
+    let samples = [PRIMARY, STANDBY, event, "--read-only=1\n--log-bin"].map(Vec::from);
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for input in fuzz::raw_and_mutated(&samples, bytes) {
+            let text = String::from_utf8_lossy(&input);
+            begins_transaction(&input);
+            Options::parse(&text).boot_problem();
+            let _ = RelayLogScan::after(5).push_event(&parse_columns(&text));
+            if let Some(observation) = observe(&text) {
+                let end = observation.position.unwrap().offset;
+                assert!(observation.replicas.values().all(|offset| *offset <= end));
+            }
+        }
+    });
+}

@@ -1,0 +1,31 @@
+//! Runs MariaDB's tools with pipes.
+
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+use tierce_driver_api::tools::first_error;
+use tierce_driver_api::{Context as _, Result, bail, ensure};
+
+/// Only root may be able to read the credentials, so a tool gets them through a pipe.
+pub(crate) fn tool_with_options(name: &str, option_file: &str) -> Result<Command> {
+    ensure!(option_file.len() <= 4096, "params.credentials must not be longer than 4 KiB");
+    let (reader, mut writer) = std::io::pipe()?;
+    writer.write_all(option_file.as_bytes())?;
+    let mut tool = Command::new(name);
+    tool.arg("--defaults-file=/dev/stdin").stdin(reader).stdout(Stdio::piped());
+    Ok(tool)
+}
+
+/// Keeps the command's input and output, and returns the output if it is `Stdio::piped`.
+#[expect(clippy::disallowed_methods, reason = "the runner would keep a whole dump in memory")]
+pub(crate) async fn run_piped(command: Command) -> Result<String> {
+    let name = command.get_program().display().to_string();
+    let child =
+        tokio::process::Command::from(command).stderr(Stdio::piped()).kill_on_drop(true).spawn();
+    let output = child.with_context(|| format!("cannot run {name}"))?.wait_with_output().await?;
+    match first_error(&String::from_utf8_lossy(&output.stderr)) {
+        _ if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        Some(error) => bail!("{error}"),
+        None => bail!("{name} has ended with {}", output.status),
+    }
+}

@@ -1,0 +1,235 @@
+//! What Patroni says about its cluster, and the decisions that follow from it. This has no I/O.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tierce_driver_api::{Context as _, Error, Result};
+use tierce_ticket::ids::CopyName;
+
+/// The answer to `GET /cluster`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Cluster {
+    members: Vec<Member>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Member {
+    name: String,
+    role: String,
+    #[serde(default)]
+    tags: BTreeMap<String, Value>,
+}
+
+/// The answer to `GET /config`. It applies to all members.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct DynamicConfig {
+    standby_cluster: Value,
+    synchronous_mode: Value,
+    pause: Value,
+}
+
+fn is_on(setting: &Value) -> bool {
+    let text = setting.to_string().to_lowercase();
+    ["true", "on", "yes", "1", "quorum"].contains(&text.trim_matches('"'))
+}
+
+impl Cluster {
+    /// The member that has the leader key.
+    pub(crate) fn leader(&self) -> Option<&str> {
+        let is_leader = |member: &&Member| ["leader", "standby_leader"].contains(&&*member.role);
+        self.members.iter().find(is_leader).map(|member| member.name.as_str())
+    }
+
+    /// Says what makes a promotion unsafe or impossible. `is_copy` knows this site's copies.
+    pub(crate) fn problem(
+        &self,
+        config: &DynamicConfig,
+        file: &Path,
+        is_copy: impl Fn(&str) -> bool,
+    ) -> Option<String> {
+        let stranger = self.members.iter().find(|member| {
+            !is_copy(&member.name) && member.tags.get("nofailover") != Some(&Value::Bool(true))
+        });
+        if let Some(Member { name, .. }) = stranger {
+            Some(format!("Tierce cannot stop a primary on member {name}; tag it nofailover: true"))
+        } else if is_on(&config.synchronous_mode) {
+            Some("Tierce does not support Patroni's synchronous_mode; switch it off".to_owned())
+        } else {
+            let file = file.display();
+            is_on(&config.pause)
+                .then(|| format!("Patroni is paused; type: patronictl -c {file} resume"))
+        }
+    }
+}
+
+/// A value in the table `sites`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+impl FromStr for Endpoint {
+    type Err = Error;
+
+    fn from_str(address: &str) -> Result<Self> {
+        let (host, port) = address.split_once(':').unwrap_or((address, "5432"));
+        let is_valid = host.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        let port = port.parse().ok().filter(|_| is_valid && !host.is_empty());
+        let port = port.context("a value in [ticket.data.sites] must be HOST or HOST:PORT")?;
+        Ok(Self { host: host.to_owned(), port })
+    }
+}
+
+/// The state of a standby cluster. It displays as a `restore_command` that always fails.
+///
+/// Patroni needs such a command for a standby cluster without a host. It applies that command and
+/// `primary_conninfo` together, so the comment in it tells what the server has taken on.
+#[derive(Debug)]
+pub(crate) enum StandbyMode {
+    Idle,
+    Following(CopyName, Endpoint),
+    /// The number is new each time. So Patroni has finished all earlier work when it shows.
+    Detached(u128),
+}
+
+const FOLLOWING_PREFIX: &str = "false # follows ";
+pub(crate) const DETACHED_PREFIX: &str = "false # detached at ";
+
+impl fmt::Display for StandbyMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Idle => f.write_str("false"),
+            Self::Following(copy, _) => write!(f, "{FOLLOWING_PREFIX}{copy}"),
+            Self::Detached(time) => write!(f, "{DETACHED_PREFIX}{time}"),
+        }
+    }
+}
+
+impl StandbyMode {
+    /// Returns the body of `PATCH /config`.
+    pub(crate) fn to_patch(&self, current: &DynamicConfig) -> Value {
+        let mut table = json!({ "restore_command": self.to_string() });
+        // In a new table, Patroni would keep a null as a value.
+        if current.standby_cluster.is_object() {
+            for key in ["host", "port", "primary_slot_name", "recovery_min_apply_delay"] {
+                table[key] = Value::Null;
+            }
+        }
+        if let Self::Following(_, Endpoint { host, port }) = self {
+            (table["host"], table["port"]) = (json!(host), json!(port));
+        }
+        // A rewound copy is behind its own last position, which must not keep it from leading.
+        json!({ "standby_cluster": table, "pause": null, "maximum_lag_on_failover": 1_u64 << 62 })
+    }
+}
+
+/// A copy's place in its Patroni cluster.
+#[derive(Debug)]
+pub(crate) enum Membership {
+    /// The site has one copy, or Patroni does not answer.
+    Unknown,
+    Leader,
+    /// A replica cannot leave its leader. It counts as detached unless it was told to follow.
+    Replica {
+        leader: Option<CopyName>,
+        is_following: bool,
+    },
+}
+
+impl Membership {
+    pub(crate) fn is_elected(&self) -> Option<bool> {
+        (!matches!(self, Self::Unknown)).then_some(matches!(self, Self::Leader))
+    }
+
+    /// A replica follows what its leader follows, or else the leader.
+    pub(crate) fn upstream(&self, restore_command: &str) -> Option<CopyName> {
+        let named = restore_command.strip_prefix(FOLLOWING_PREFIX).and_then(|c| c.parse().ok());
+        match self {
+            Self::Unknown | Self::Leader => named,
+            Self::Replica { is_following: false, .. } => None,
+            Self::Replica { leader, .. } => named.or_else(|| leader.clone()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: &str = r#"{"members": [{"name": "a.1", "role": "standby_leader"},
+        {"name": "report", "role": "replica", "tags": {"nofailover": true}}]}"#;
+
+    fn following() -> StandbyMode {
+        StandbyMode::Following("b".parse().unwrap(), "db.example".parse().unwrap())
+    }
+
+    #[test]
+    fn unsafe_clusters_have_a_problem() {
+        for (tag, config, expected) in [
+            ("true", r#"{"synchronous_mode": "off", "pause": false}"#, None),
+            ("false", "{}", Some("member report")),
+            ("true", r#"{"synchronous_mode": "quorum"}"#, Some("synchronous_mode")),
+            ("true", r#"{"synchronous_mode": true}"#, Some("synchronous_mode")),
+            ("true", r#"{"pause": true}"#, Some("paused")),
+        ] {
+            let cluster: Cluster = serde_json::from_str(&CLUSTER.replace("true", tag)).unwrap();
+            assert_eq!(cluster.leader(), Some("a.1"));
+            let config = serde_json::from_str(config).unwrap();
+            match (cluster.problem(&config, "f".as_ref(), |name| name == "a.1"), expected) {
+                (Some(problem), Some(part)) => assert!(problem.contains(part), "{problem}"),
+                (problem, _) => assert_eq!(problem.as_deref(), expected),
+            }
+        }
+    }
+
+    #[test]
+    fn upstream_depends_on_membership() {
+        let replica =
+            |is_following| Membership::Replica { leader: "a.1".parse().ok(), is_following };
+        for (membership, mode, expected) in [
+            (Membership::Unknown, following(), Some("b")),
+            (Membership::Leader, StandbyMode::Detached(1), None),
+            (replica(true), following(), Some("b")),
+            (replica(true), StandbyMode::Idle, Some("a.1")),
+            (replica(false), following(), None),
+        ] {
+            let upstream = membership.upstream(&mode.to_string());
+            assert_eq!(upstream.as_ref().map(CopyName::as_str), expected, "{membership:?}");
+        }
+    }
+
+    #[test]
+    fn patch_removes_the_host_only_from_an_existing_table() {
+        let primary = DynamicConfig::default();
+        let standby = serde_json::from_value(following().to_patch(&primary)).unwrap();
+        let host = |mode: StandbyMode, current| {
+            mode.to_patch(current)["standby_cluster"].get("host").cloned()
+        };
+        assert_eq!(host(StandbyMode::Idle, &primary), None);
+        assert_eq!(host(StandbyMode::Idle, &standby), Some(Value::Null));
+        assert_eq!(host(following(), &standby), Some(json!("db.example")));
+        assert!(["", "a b", "a:x", "::1"].iter().all(|text| text.parse::<Endpoint>().is_err()));
+    }
+
+    #[test]
+    fn fuzzed_patroni_answer_never_panics() {
+        let patch = following().to_patch(&DynamicConfig::default()).to_string();
+        let samples = [CLUSTER.to_owned(), patch, following().to_string()].map(String::into_bytes);
+        bolero::check!().for_each(|bytes: &[u8]| {
+            for input in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
+                let config = serde_json::from_slice(&input).unwrap_or_default();
+                assert!(StandbyMode::Idle.to_patch(&config)["standby_cluster"].is_object());
+                Membership::Leader.upstream(&String::from_utf8_lossy(&input));
+                if let Ok(cluster) = serde_json::from_slice::<Cluster>(&input) {
+                    cluster.problem(&config, "f".as_ref(), |name| cluster.leader() == Some(name));
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,457 @@
+//! The data driver for Patroni 3 and later. Each site has a Patroni cluster with its own etcd.
+//!
+//! Patroni starts, reconfigures and promotes PostgreSQL, as this driver tells it over REST. The
+//! driver reads positions from PostgreSQL and stops it by signals, because both must work while
+//! Patroni or etcd hangs. The script `pre-promote` keeps Patroni from promoting by itself.
+//!
+//! At a site of many nodes, each copy is a member of the site's Patroni cluster. The dynamic
+//! configuration applies to all members, so only the leader changes it.
+
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
+mod cluster;
+mod config;
+mod directory;
+mod rest;
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use nix::sys::signal::Signal;
+use nix::unistd::{AccessFlags, access};
+use serde_json::{Value, json};
+use tierce_driver_api::host::FileChange;
+use tierce_driver_api::tools::{blocking, wait_until};
+use tierce_driver_api::{
+    Context as _, DetachOutcome, Driver, Host, Peer, Profile, Result, SavedData, StoreSpec,
+    Urgency, async_trait, bail, ensure,
+};
+use tierce_postgresql::control::{ClusterState, PostmasterStatus};
+use tierce_postgresql::observe::Observer;
+use tierce_postgresql::peer::Peer as RemoteServer;
+use tierce_postgresql::server::{LocalServer, NO_TICKET};
+use tierce_postgresql::session::{Session, quote_literal};
+use tierce_postgresql::{prepare, rejoin, synchronous};
+use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation};
+use tierce_ticket::ids::CopyName;
+use tokio::time::{Instant, sleep, timeout_at};
+use ureq::http::Method;
+
+use crate::cluster::{Cluster, DETACHED_PREFIX, Endpoint, Membership, StandbyMode};
+use crate::config::PatroniConfig;
+use crate::directory::DataDirectory;
+use crate::rest::{REQUEST_TIMEOUT, RestClient};
+
+/// A Patroni that hangs delays each observation by this time.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A site's only copy has no election to watch, and each request costs Patroni a call to etcd.
+const SOLE_POLL_INTERVAL: Duration = Duration::from_secs(4);
+const START_TIMEOUT: Duration = Duration::from_secs(6);
+const REJOIN_START_TIMEOUT: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_mins(20);
+const STREAMING_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
+const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A receiver says "streaming" even before its upstream refuses the request.
+const IS_STREAMING: &str = "exists (select from pg_stat_wal_receiver join pg_stat_activity
+    using (pid) where status = 'streaming' and backend_start < now() - interval '0.2 s')";
+const REPLAYED_OFFSET: &str = "pg_last_wal_replay_lsn() - '0/0'";
+const HAS_NO_UPSTREAM: &str = "current_setting('primary_conninfo') = ''";
+
+#[derive(Debug)]
+pub struct Patroni {
+    spec: StoreSpec,
+    directory: DataDirectory,
+    observer: Observer,
+    /// When Patroni last answered without a problem.
+    healthy_at: Cell<Option<Instant>>,
+    /// The upstream has removed the log after this offset.
+    unreachable_offset: Cell<Option<u64>>,
+}
+
+impl Patroni {
+    fn server(&self) -> LocalServer {
+        self.directory.server()
+    }
+
+    async fn session(&self) -> Result<Session> {
+        self.observer.session(&self.server()).await
+    }
+
+    /// False without an answer, because Patroni may restart the server at any time.
+    async fn holds(&self, condition: &str) -> bool {
+        async { self.session().await?.holds(condition).await }.await.unwrap_or(false)
+    }
+
+    fn config_file(&self) -> &Path {
+        self.spec.param("config-file").unwrap_or("/etc/patroni/config.yml").as_ref()
+    }
+
+    /// `pre-promote` allows one promotion of the run of the server that this file names.
+    fn permit_file(&self) -> PathBuf {
+        self.directory.0.home.join("tierce.promote")
+    }
+
+    /// Exists from `follow` until `detach`.
+    fn following_marker(&self) -> PathBuf {
+        self.directory.0.beside("following")
+    }
+
+    fn rest_client(&self, timeout: Duration) -> Result<RestClient> {
+        let url = self.spec.param("url").unwrap_or("http://127.0.0.1:8008");
+        // `file_problems` reports a broken file. The running Patroni may still answer.
+        let config = PatroniConfig::load(self.config_file()).unwrap_or_default();
+        RestClient::new(url, config.api_access(), timeout)
+    }
+
+    fn remote_server(&self, peer: &Peer) -> Result<RemoteServer> {
+        let Endpoint { host, port } = peer.address.parse()?;
+        let config = PatroniConfig::load(self.config_file())?;
+        Ok(RemoteServer {
+            replication_env: config.login_env("replication")?,
+            rewind_env: config.login_env("rewind")?,
+            ..RemoteServer::new(&format!("host={host} port={port}"))
+        })
+    }
+
+    /// Returns the copy of this site that has a member's name.
+    fn find_copy(&self, member: &str) -> Option<&CopyName> {
+        let local = &self.spec.local_copy;
+        let mut copies = self.spec.other_copies().chain([local]);
+        copies.find(|copy| copy.as_str() == member && copy.site() == local.site())
+    }
+
+    fn file_problems(&self) -> Vec<String> {
+        let (file, copy) = (self.config_file(), self.spec.local_copy.as_str());
+        let is_executable = |script: &str| access(script, AccessFlags::X_OK).is_ok();
+        match PatroniConfig::load(file) {
+            Ok(config) => config.problems(file, &self.directory.0.home, copy, is_executable),
+            Err(error) => vec![format!("{error:#}")],
+        }
+    }
+
+    /// Returns the cluster, and what makes a promotion in it unsafe.
+    async fn inspect_cluster(&self, timeout: Duration) -> Result<(Cluster, Option<String>)> {
+        let client = self.rest_client(timeout)?;
+        let answers = tokio::try_join!(client.get::<Cluster>("/cluster"), client.get("/config"));
+        let (cluster, config) = answers.with_context(|| client.silence_message())?;
+        let is_copy = |member: &str| self.find_copy(member).is_some();
+        let problem = cluster.problem(&config, self.config_file(), is_copy);
+        Ok((cluster, problem))
+    }
+
+    /// Returns the copy's place in the cluster, and the cluster's problem.
+    async fn poll_patroni(&self) -> (Membership, Option<String>) {
+        let is_recent = self.healthy_at.get().is_some_and(|at| at.elapsed() < SOLE_POLL_INTERVAL);
+        if is_recent && self.spec.local_copy.node().is_none() {
+            return (Membership::Unknown, None);
+        }
+        match self.inspect_cluster(POLL_TIMEOUT).await {
+            Ok((cluster, problem)) => {
+                self.healthy_at.set(problem.is_none().then(Instant::now));
+                (self.membership(&cluster), problem)
+            }
+            Err(error) => (Membership::Unknown, Some(error.to_string())),
+        }
+    }
+
+    fn membership(&self, cluster: &Cluster) -> Membership {
+        match cluster.leader().and_then(|leader| self.find_copy(leader)) {
+            _ if self.spec.local_copy.node().is_none() => Membership::Unknown,
+            Some(leader) if *leader == self.spec.local_copy => Membership::Leader,
+            leader => Membership::Replica {
+                leader: leader.cloned(),
+                is_following: self.following_marker().exists(),
+            },
+        }
+    }
+
+    async fn leader(&self) -> Result<Option<String>> {
+        let cluster: Cluster = self.rest_client(REQUEST_TIMEOUT)?.get_patiently("/cluster").await?;
+        Ok(cluster.leader().map(str::to_owned))
+    }
+
+    /// Returns the member that has the leader key, if that is another node of this site.
+    async fn other_leader(&self) -> Result<Option<String>> {
+        if self.spec.local_copy.node().is_none() {
+            return Ok(None);
+        }
+        Ok(self.leader().await?.filter(|leader| leader != self.spec.local_copy.as_str()))
+    }
+
+    async fn set_mode(&self, mode: &StandbyMode) -> Result<()> {
+        let client = self.rest_client(REQUEST_TIMEOUT)?;
+        client.patch_config(&mode.to_patch(&client.get_patiently("/config").await?)).await
+    }
+
+    /// Changes nothing if another member leads, and then returns that member.
+    async fn set_mode_unless_led(&self, mode: &StandbyMode) -> Result<Option<String>> {
+        let leader = self.other_leader().await?;
+        if leader.is_none() {
+            self.set_mode(mode).await?;
+        }
+        Ok(leader)
+    }
+
+    /// Returns an SQL condition that holds once the server has the new upstream.
+    async fn set_upstream(&self, upstream: &Peer) -> Result<String> {
+        let mode = StandbyMode::Following(upstream.name.clone(), upstream.address.parse()?);
+        change_file(FileChange::CreateFile(self.following_marker(), 0o600)).await?;
+        let leader = self.set_mode_unless_led(&mode).await?;
+        let is_own_leader = leader.as_deref() == Some(upstream.name.as_str());
+        Ok(if is_own_leader { "true".to_owned() } else { mode_condition(&mode) })
+    }
+
+    /// A standby's shutdown never ends while another member is connected that has more log. Its
+    /// data is shut down by then, but Patroni would keep the leader key for ever.
+    async fn hangs_in_shutdown(&self) -> Result<bool> {
+        let server = self.server();
+        let lock = server.lock_file().filter(|lock| lock.status == PostmasterStatus::Stopping);
+        let Some(lock) = lock else { return Ok(false) };
+        Ok(server.control_data().await?.state == ClusterState::ShutDownInRecovery
+            && server.host.server_pids(&server.directory).await?.contains(&lock.pid))
+    }
+
+    async fn cancel_promotion(&self) -> Result<()> {
+        change_file(FileChange::Remove(self.permit_file())).await?;
+        self.server().remove_placeholders().await
+    }
+
+    async fn await_start(&self, timeout: Duration) -> Result<()> {
+        let has_started = wait_until(timeout, async || self.server().is_running().await).await?;
+        ensure!(has_started, "Patroni does not start PostgreSQL; see the log of Patroni");
+        Ok(())
+    }
+
+    /// A failed start must not hide where the old copy is. The agent repeats the start.
+    async fn start_rejoined(&self, source: &Peer) {
+        if self.directory.reveal().is_ok() && self.set_upstream(source).await.is_ok() {
+            let _ = self.await_start(REJOIN_START_TIMEOUT).await;
+        }
+    }
+}
+
+fn mode_condition(mode: &StandbyMode) -> String {
+    format!("current_setting('restore_command') = {}", quote_literal(&mode.to_string()))
+}
+
+async fn change_file(change: FileChange) -> Result<()> {
+    blocking(move || change.apply().with_context(|| change.paths()[0].display().to_string()))
+        .await
+        .map(drop)
+}
+
+#[async_trait(?Send)]
+impl Driver for Patroni {
+    fn profile(spec: &StoreSpec) -> Result<Profile> {
+        LocalServer::profile(spec)
+    }
+
+    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+        let name = &spec.local_copy;
+        ensure!(name.as_str().len() < 64, "PostgreSQL allows 63 bytes for {name}; shorten it");
+        let directory = DataDirectory(LocalServer::new(&spec, host)?);
+        Ok(Self {
+            spec,
+            directory,
+            observer: Observer::default(),
+            healthy_at: Cell::default(),
+            unreachable_offset: Cell::default(),
+        })
+    }
+
+    async fn observe(&self) -> Result<StoreObservation> {
+        let (membership, problem) = self.poll_patroni().await;
+        let server = self.server();
+        ensure!(
+            server.directory.is_dir() || rejoin::is_unfinished(&server.home),
+            "{} does not exist; it must be data_dir of {}",
+            server.directory.display(),
+            self.config_file().display()
+        );
+        if self.hangs_in_shutdown().await? {
+            return Ok(StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() });
+        }
+        let others = self.spec.other_copies().count();
+        let observation = self
+            .observer
+            .observe(&server, others, |status| membership.upstream(&status.restore_command))
+            .await?;
+        let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
+        let needs_seed = observation.upstream.is_some()
+            && observation
+                .position
+                .is_some_and(|at| Some(at.offset) == self.unreachable_offset.get());
+        Ok(StoreObservation {
+            elected: membership.is_elected(),
+            problem,
+            needs_seed,
+            ..observation
+        })
+    }
+
+    async fn check(&self) -> Result<Vec<String>> {
+        let mut problems = self.file_problems();
+        let addresses = self.spec.addresses.values();
+        let invalid = addresses.map(|address| address.parse::<Endpoint>()).find_map(Result::err);
+        let errors = invalid.into_iter().chain(self.directory.ensure_can_hide().err());
+        problems.extend(errors.map(|error| error.to_string()));
+        problems.extend(rejoin::layout_problems(&self.server().directory));
+        if let Ok((_, problem)) = self.inspect_cluster(REQUEST_TIMEOUT).await {
+            problems.extend(problem);
+        }
+        Ok(problems)
+    }
+
+    async fn start(&self) -> Result<()> {
+        if !wait_until(SHUTDOWN_GRACE, async || Ok(!self.hangs_in_shutdown().await?)).await? {
+            let server = self.server();
+            server.host.signal_server(&server.directory, Signal::SIGQUIT).await?;
+        }
+        self.directory.reveal()?;
+        self.cancel_promotion().await?;
+        self.set_mode_unless_led(&StandbyMode::Idle).await?;
+        self.await_start(START_TIMEOUT).await
+    }
+
+    async fn restart(&self) -> Result<()> {
+        ensure!(self.session().await?.holds("pg_is_in_recovery()").await?, "it is the primary");
+        let client = self.rest_client(RESTART_TIMEOUT)?;
+        let result = client.send(Method::POST, "/restart", Some(&json!({}))).await;
+        result.map(drop).context("Patroni has not restarted PostgreSQL; see the log of Patroni")
+    }
+
+    async fn follow(&self, upstream: &Peer) -> Result<()> {
+        self.unreachable_offset.set(None);
+        let session = self.session().await?;
+        session.set_system("synchronous_standby_names", NO_TICKET).await?;
+        let offset = session.value(&format!("select {REPLAYED_OFFSET}")).await?;
+        let is_applied = self.set_upstream(upstream).await?;
+        let is_done = format!("{is_applied} and {IS_STREAMING}");
+        if wait_until(STREAMING_TIMEOUT, async || Ok(self.holds(&is_done).await)).await? {
+            return Ok(());
+        }
+        let (name, file) = (&upstream.name, self.config_file().display());
+        if let Some(leader) = self.other_leader().await? {
+            ensure!(
+                self.holds(&is_applied).await,
+                "Patroni's leader {leader} does not follow {name}; repair that copy, or type: \
+                 patronictl -c {file} switchover"
+            );
+        }
+        let (server, remote) = (self.server(), self.remote_server(upstream)?);
+        remote.identify(&server).await?;
+        if self.observer.find_removed_segment(&server, &remote, offset).await?.is_some()
+            && self.holds(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
+        {
+            self.unreachable_offset.set(Some(offset));
+            bail!("the log that it needs has already been removed at {name}; reseed this copy");
+        }
+        bail!("it receives no log from {name}; see the logs of Patroni and PostgreSQL")
+    }
+
+    /// Every promotion begins here, so an unsafe set-up fails before the ledger has a fork.
+    async fn detach(&self) -> Result<DetachOutcome> {
+        self.cancel_promotion().await?;
+        change_file(FileChange::Remove(self.following_marker())).await?;
+        let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
+        let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
+        loop {
+            if self.set_mode_unless_led(&mode).await?.is_some() {
+                return Ok(DetachOutcome::NotElected);
+            }
+            if wait_until(POLL_TIMEOUT, async || Ok(self.holds(&is_applied).await)).await? {
+                break;
+            }
+        }
+        self.session().await?.replay_all().await?;
+        let (_, problem) = self.inspect_cluster(REQUEST_TIMEOUT).await?;
+        match self.file_problems().into_iter().next().or(problem) {
+            Some(problem) => bail!(problem),
+            None => Ok(DetachOutcome::Detached),
+        }
+    }
+
+    /// The site's cluster has stopped or fenced the old primary. The leader key of a dead member
+    /// stays until its `ttl` ends. The timeout of the resource's start ends this wait.
+    async fn elect(&self) -> Result<()> {
+        self.set_mode(&StandbyMode::Idle).await?;
+        let (client, name) = (self.rest_client(POLL_TIMEOUT)?, self.spec.local_copy.as_str());
+        while self.leader().await?.as_deref() != Some(name) {
+            // Patroni keeps the request, and answers only after the election.
+            let _ = client.send(Method::POST, "/failover", Some(&json!({"candidate": name}))).await;
+            sleep(ELECTION_RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn prepare(&self, deadline: Instant) -> Result<()> {
+        let session = self.server().connect().await?;
+        timeout_at(deadline, prepare::checkpoint(&session)).await?
+    }
+
+    async fn promote(&self, timeline: u32) -> Result<()> {
+        let (server, session) = (self.server(), self.session().await?);
+        let lock = tokio::fs::read_to_string(server.directory.join("postmaster.pid")).await?;
+        // The fork in the ledger is true only if the server has received no log since `detach`.
+        let is_detached = format!(
+            "current_setting('restore_command') like '{DETACHED_PREFIX}%' and {HAS_NO_UPSTREAM}"
+        );
+        ensure!(
+            self.other_leader().await?.is_none() && session.holds(&is_detached).await?,
+            "the Patroni cluster has changed during the promotion; see: patronictl -c {} list",
+            self.config_file().display()
+        );
+        server.reserve_timelines(self.observer.timeline(&server).await?, timeline).await?;
+        let permit: String = lock.split_inclusive('\n').take(3).collect();
+        tokio::fs::write(self.permit_file(), permit).await?;
+        self.rest_client(REQUEST_TIMEOUT)?.patch_config(&json!({"standby_cluster": null})).await?;
+        session.wait_until("not pg_is_in_recovery()").await?;
+        server.mark_standby().await?;
+        if self.permit_file().exists() {
+            self.set_mode(&StandbyMode::Idle).await?;
+            bail!("Patroni has not run pre_promote; reload its configuration");
+        }
+        let file: String = session.value("select pg_walfile_name(pg_current_wal_lsn())").await?;
+        let chosen = u32::from_str_radix(file.get(..8).unwrap_or_default(), 16)?;
+        ensure!(chosen == timeline, "PostgreSQL has chosen timeline {chosen}, not {timeline}");
+        Ok(())
+    }
+
+    /// The stop also voids the permit of a cancelled promotion.
+    async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
+        self.server().demote(deadline.saturating_duration_since(Instant::now())).await
+    }
+
+    async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
+        synchronous::synchronize(&self.server(), &self.session().await?, standbys).await
+    }
+
+    async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
+        self.directory.ensure_can_hide()?;
+        let remote = self.remote_server(source)?;
+        let saved = rejoin::rewind(&self.server(), &remote, &self.directory, shared_offset).await?;
+        self.start_rejoined(source).await;
+        Ok(saved)
+    }
+
+    async fn seed(&self, source: &Peer) -> Result<SavedData> {
+        self.directory.ensure_can_hide()?;
+        let (server, remote) = (self.server(), self.remote_server(source)?);
+        let (system, _) = remote.identify(&server).await?;
+        let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_patiently("/patroni").await?;
+        // Patroni exits if the data directory does not match the identifier in etcd.
+        ensure!(
+            status["database_system_identifier"].as_str().is_none_or(|known| known == system),
+            "this Patroni cluster has another database; stop Patroni, type patronictl remove, \
+             move {} away, and start Patroni as a standby cluster",
+            server.home.display()
+        );
+        let saved = rejoin::seed(&server, &remote, &self.directory).await?;
+        self.start_rejoined(source).await;
+        Ok(saved)
+    }
+}

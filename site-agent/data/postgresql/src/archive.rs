@@ -1,0 +1,207 @@
+//! Keeps the WAL archive whole across a change of the primary.
+//!
+//! A standby does not archive, and recycles what it had left to archive as a primary. So the driver
+//! copies that backlog into a spool, and runs `archive_command` itself.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use tierce_driver_api::host::FileChange;
+use tierce_driver_api::tools::blocking;
+use tierce_driver_api::{Context as _, Host, Result, ensure};
+use tierce_sys::fs::{rename_durably, sync_dir};
+use tierce_sys::process::ProgramRunner;
+use tokio::time::timeout;
+
+use crate::Postgresql;
+use crate::lsn::history_file;
+use crate::server::{available_bytes, list_stems, remove_file};
+
+/// An archive that was lost with the primary's site delays a promotion by this much.
+const HISTORY_LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
+const MAX_HISTORY_LOOKUPS: u32 = 4;
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
+const OVERDUE_AFTER: Duration = Duration::from_secs(30);
+const SPOOL_RESERVE_BYTES: u64 = 256 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Archive {
+    host: Host,
+    data_dir: PathBuf,
+    /// Has the layout of `pg_wal`, because pgBackRest reads `archive_status` beside a segment.
+    spool: PathBuf,
+    /// Only the primary archives. With `archive_mode = always`, the server needs no help.
+    is_primary_only: bool,
+    archive_command: Option<String>,
+    restore_command: Option<String>,
+}
+
+impl Postgresql {
+    pub(crate) fn archive(&self) -> Result<Archive> {
+        let configuration = self.operator_configuration()?;
+        let get = |name| configuration.get(name).filter(|value| !value.is_empty());
+        Ok(Archive {
+            host: self.server.host.clone(),
+            data_dir: self.server.directory.clone(),
+            spool: self.server.beside("unarchived"),
+            is_primary_only: configuration.flag("archive_mode") == Some(true),
+            archive_command: get("archive_command").map(str::to_owned),
+            restore_command: get("restore_command").filter(|_| !self.spec.is_trial).map(Into::into),
+        })
+    }
+}
+
+/// Replaces the placeholders of `archive_command` and `restore_command`.
+pub(crate) fn expand_command(template: &str, file: &str, path: &str) -> String {
+    let expand =
+        |part: &str| part.replace("%r", &"0".repeat(24)).replace("%f", file).replace("%p", path);
+    template.split("%%").map(expand).collect::<Vec<_>>().join("%")
+}
+
+fn status_file(wal_dir: &Path, file: &str, status: &str) -> PathBuf {
+    wal_dir.join(format!("archive_status/{file}.{status}"))
+}
+
+/// Lists the files that wait for the archive, oldest first.
+fn list_backlog(wal_dir: &Path) -> Result<Vec<String>> {
+    let mut files = list_stems(&wal_dir.join("archive_status"), ".ready")?;
+    files.retain(|file| wal_dir.join(file).exists());
+    Ok(files)
+}
+
+fn mark_done(wal_dir: &Path, file: &str) -> Result<()> {
+    Ok(rename_durably(&status_file(wal_dir, file, "ready"), &status_file(wal_dir, file, "done"))?)
+}
+
+impl Archive {
+    fn wal_dir(&self) -> PathBuf {
+        self.data_dir.join("pg_wal")
+    }
+
+    async fn run(&self, template: &str, file: &str, path: &Path) -> Result<bool> {
+        let line = expand_command(template, file, &path.to_string_lossy());
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("umask 077; {line}"));
+        shell.current_dir(&self.data_dir).env("PGDATA", &self.data_dir);
+        Ok(ProgramRunner::new(COMMAND_TIMEOUT).output(&mut shell).await?.status.success())
+    }
+
+    /// As for PostgreSQL, a failure of `restore_command` means that the file is missing.
+    pub(crate) async fn contains(&self, file: &str) -> bool {
+        let Some(command) = &self.restore_command else { return false };
+        // Backups skip a name with this beginning.
+        let relative = Path::new("pg_wal/pgsql_tmp.tierce");
+        let target = self.data_dir.join(relative);
+        let _ = remove_file(&target).await;
+        let is_found = self.run(command, file, relative).await.unwrap_or(false) && target.exists();
+        let _ = remove_file(&target).await;
+        is_found
+    }
+
+    /// Returns the last of the timelines after `known` that the archive has, as from test restores.
+    /// A promotion onto one of them would mix two histories in the archive.
+    pub(crate) async fn find_newer_timeline(&self, known: u32) -> Option<u32> {
+        let mut newest = None;
+        let search = async {
+            for timeline in known.saturating_add(1)..u32::MAX {
+                let file = history_file(timeline);
+                if timeout(HISTORY_LOOKUP_TIMEOUT, self.contains(&file)).await != Ok(true) {
+                    break;
+                }
+                newest = Some(timeline);
+            }
+        };
+        let _ = timeout(HISTORY_LOOKUP_TIMEOUT * MAX_HISTORY_LOOKUPS, search).await;
+        newest
+    }
+
+    /// The operator's command without history files, which must come from the primary alone.
+    pub(crate) fn segment_restore_command(&self) -> Option<String> {
+        Some(format!("case %f in *.history) exit 1;; esac; {}", self.restore_command.as_ref()?))
+    }
+
+    /// The files in `pg_wal` that a demotion leaves to the driver.
+    pub(crate) fn server_backlog(&self) -> Result<Vec<String>> {
+        if self.is_primary_only { list_backlog(&self.wal_dir()) } else { Ok(Vec::new()) }
+    }
+
+    pub(crate) fn has_work(&self, is_standby: bool) -> Result<bool> {
+        Ok(!list_backlog(&self.spool)?.is_empty()
+            || is_standby && !self.server_backlog()?.is_empty())
+    }
+
+    pub(crate) fn warning(&self) -> Result<Option<String>> {
+        let is_overdue = |wal_dir: &Path, backlog: Vec<String>| {
+            let age = backlog.first().and_then(|file| {
+                status_file(wal_dir, file, "ready").metadata().ok()?.modified().ok()?.elapsed().ok()
+            });
+            age > Some(OVERDUE_AFTER)
+        };
+        let place = if is_overdue(&self.spool, list_backlog(&self.spool)?) {
+            self.spool.display().to_string()
+        } else if is_overdue(&self.wal_dir(), self.server_backlog()?) {
+            "pg_wal".to_owned()
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(format!("log in {place} waits for the archive; check archive_command")))
+    }
+
+    /// Copies the backlog of a former primary into the spool.
+    pub(crate) async fn save_backlog(&self) -> Result<()> {
+        for file in self.server_backlog()? {
+            let (wal_dir, spool) = (self.wal_dir(), self.spool.clone());
+            self.host.change_file(FileChange::CreateDir(spool.clone(), 0o700)).await?;
+            let save = blocking(move || {
+                let status_dir = spool.join("archive_status");
+                fs::create_dir_all(&status_dir)?;
+                // The observer and a rewind can both be here.
+                let lock = fs::File::open(&spool)?;
+                lock.lock()?;
+                if !status_file(&wal_dir, &file, "ready").exists() {
+                    return Ok(());
+                }
+                ensure!(available_bytes(&spool)? > SPOOL_RESERVE_BYTES, "there is no room");
+                let staged = spool.join("incomplete");
+                fs::copy(wal_dir.join(&file), &staged)?;
+                fs::File::open(&staged)?.sync_all()?;
+                ensure!(wal_dir.join(&file).exists(), "the server has recycled {file}");
+                rename_durably(&staged, &spool.join(&file))?;
+                fs::File::create(status_file(&spool, &file, "ready"))?;
+                sync_dir(&status_dir)?;
+                sync_dir(&spool.join(".."))?;
+                mark_done(&wal_dir, &file)
+            });
+            let spool = self.spool.display();
+            save.await.with_context(|| format!("cannot save the unarchived log in {spool}"))?;
+        }
+        Ok(())
+    }
+
+    /// A rewind also copies the marks of the primary's backlog, which the primary archives itself.
+    pub(crate) fn forget_backlog(&self) -> Result<()> {
+        self.server_backlog()?.iter().try_for_each(|file| mark_done(&self.wal_dir(), file))
+    }
+
+    /// Archives the spool, and at a standby also what has not fitted into it.
+    pub(crate) async fn drain(self, is_standby: bool) -> Result<()> {
+        let has_overflow = is_standby && self.save_backlog().await.is_err();
+        let command = self.archive_command.as_ref().context("there is no archive_command")?;
+        // A file that the shutdown has left half archived may fail for good, so try the others too.
+        for file in list_backlog(&self.spool)? {
+            if self.run(command, &file, &self.spool.join(&file)).await? {
+                remove_file(&status_file(&self.spool, &file, "ready")).await?;
+                remove_file(&self.spool.join(&file)).await?;
+            }
+        }
+        for file in self.server_backlog()?.into_iter().filter(|_| has_overflow) {
+            let wal_dir = self.wal_dir();
+            if self.run(command, &file, &wal_dir.join(&file)).await? {
+                blocking(move || mark_done(&wal_dir, &file)).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds what would fail on the day of a failover.
+
+use nix::unistd::{AccessFlags, access};
+use tierce_driver_api::Result;
+
+use crate::conf_file::Configuration;
+use crate::observe::required_wal_senders;
+use crate::slots::{CANNOT_FOLLOW, Slot};
+use crate::{Postgresql, rejoin};
+
+const MIN_VERSION: u32 = 14;
+
+pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usize) -> Vec<String> {
+    let is_set = |name: &str| settings.get(name).is_some_and(|value| !value.is_empty());
+    let is_off = |name| settings.flag(name) == Some(false);
+    let targets = ["", "_lsn", "_name", "_time", "_xid"];
+    let delay = settings.get("recovery_min_apply_delay").unwrap_or_default();
+    let rules = [
+        (settings.get("wal_level") == Some("minimal"), "wal_level must be replica or logical"),
+        (is_off("full_page_writes"), "full_page_writes must be on, or a rewind fails"),
+        (is_off("allow_alter_system"), "allow_alter_system must be on, or a promotion fails"),
+        (
+            settings.get("unix_socket_directories") == Some(""),
+            "unix_socket_directories must not be empty, because Tierce logs in there",
+        ),
+        (
+            delay.contains(|digit| matches!(digit, '1'..='9')),
+            "recovery_min_apply_delay would delay a failover; remove it",
+        ),
+        (
+            targets.iter().any(|kind| is_set(&format!("recovery_target{kind}"))),
+            "a recovery_target would end the replay of a standby; remove it",
+        ),
+        (
+            is_set("promote_trigger_file"),
+            "promote_trigger_file allows a promotion without the ticket; remove it",
+        ),
+        (
+            is_set("archive_library") && settings.flag("archive_mode") == Some(true),
+            "a former primary cannot run archive_library; set archive_mode = always",
+        ),
+    ];
+    let mut problems: Vec<_> = rules
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, text)| text.to_owned())
+        .collect();
+    // Each other copy has a slot, and takes a second one while it is seeded.
+    for (name, required) in [
+        ("max_wal_senders", required_wal_senders(other_copies)),
+        ("max_replication_slots", 2 * other_copies),
+    ] {
+        if settings.get(name).unwrap_or("10").parse().is_ok_and(|value: usize| value < required) {
+            problems.push(format!("{name} must be at least {required}"));
+        }
+    }
+    problems
+}
+
+impl Postgresql {
+    pub(crate) async fn find_problems(&self) -> Result<Vec<String>> {
+        let settings = self.operator_configuration()?;
+        let mut problems = find_setting_problems(&settings, self.spec.other_copies().count());
+        problems.extend(rejoin::layout_problems(&self.server.directory));
+        if self.server.version().is_some_and(|version| version < MIN_VERSION) {
+            problems.push(format!("Tierce needs PostgreSQL {MIN_VERSION} or later"));
+        }
+        if let Some(folder) = self.params.config_file.parent()
+            && folder.exists()
+            && access(folder, AccessFlags::W_OK).is_err()
+        {
+            let (user, folder) = (&self.server.user, folder.display());
+            problems.push(format!("{user} must be able to write Tierce's settings into {folder}"));
+        }
+        if let Ok(session) = self.server.connect().await
+            && !session.holds("pg_is_in_recovery()").await?
+        {
+            let slots = Slot::query_all(&session).await?;
+            let lost = slots.iter().filter(|slot| slot.is_logical && !slot.is_failover);
+            problems.extend(lost.map(|slot| format!("the slot {} {CANNOT_FOLLOW}", slot.name)));
+        }
+        Ok(problems)
+    }
+}

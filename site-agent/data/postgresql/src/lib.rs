@@ -1,0 +1,242 @@
+//! The data driver for PostgreSQL 14 and later. The Patroni driver shares its public modules.
+
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
+mod archive;
+mod check;
+mod conf_file;
+pub mod control;
+pub mod lsn;
+pub mod observe;
+mod params;
+pub mod peer;
+pub mod prepare;
+mod reconcile;
+pub mod rejoin;
+pub mod server;
+pub mod session;
+mod settings;
+pub mod setup;
+mod shutdown;
+mod slots;
+mod startup;
+pub mod synchronous;
+#[cfg(test)]
+mod tests;
+mod upstream;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tierce_driver_api::{
+    DetachOutcome, Driver, Host, Peer, Profile, Result, SavedData, StoreSpec, Urgency, async_trait,
+    ensure,
+};
+use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, StoreWarnings};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use crate::observe::{Observer, ServerStatus};
+use crate::params::Params;
+use crate::server::LocalServer;
+use crate::session::Session;
+use crate::upstream::parse_conninfo;
+
+const RESTART_STOP_TIMEOUT: Duration = Duration::from_mins(2);
+
+#[derive(Debug)]
+pub struct Postgresql {
+    spec: StoreSpec,
+    params: Params,
+    server: LocalServer,
+    observer: Observer,
+    /// What the last `reconcile` has found.
+    warnings: RefCell<StoreWarnings>,
+    archive_task: RefCell<Option<JoinHandle<Result<()>>>>,
+    /// The greatest foreign timeline that was found in the archive, or 0.
+    archived_timeline: Cell<u32>,
+    /// Neither the upstream nor the archive has the log after this offset.
+    unreachable_offset: Cell<Option<u64>>,
+    /// The position at which `detach` last stopped the server, to lower its limits.
+    restarted_at_offset: Cell<u64>,
+    /// The coming planned demotion must write lowered limits into the log.
+    has_limits_to_log: Cell<bool>,
+}
+
+impl Postgresql {
+    async fn session(&self) -> Result<Session> {
+        self.observer.session(&self.server).await
+    }
+
+    /// The new copy is complete, so a failed start must not hide where the old one is. The agent
+    /// repeats these steps.
+    async fn start_after_rejoin(&self, source: &Peer) {
+        if self.start().await.is_ok() {
+            let _ = self.follow(source).await;
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Driver for Postgresql {
+    fn profile(spec: &StoreSpec) -> Result<Profile> {
+        let profile = LocalServer::profile(spec)?;
+        let Params { unit, log, .. } = Params::parse(spec, &profile.directory)?;
+        Ok(Profile { unit, creatable_paths: vec![log], ..profile })
+    }
+
+    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+        let server = LocalServer::new(&spec, host)?;
+        Ok(Self {
+            params: Params::parse(&spec, &server.directory)?,
+            spec,
+            server,
+            observer: Observer::default(),
+            warnings: RefCell::default(),
+            archive_task: RefCell::default(),
+            archived_timeline: Cell::default(),
+            unreachable_offset: Cell::default(),
+            restarted_at_offset: Cell::default(),
+            has_limits_to_log: Cell::default(),
+        })
+    }
+
+    async fn observe(&self) -> Result<StoreObservation> {
+        let server = &self.server;
+        ensure!(
+            server.directory.is_dir() || rejoin::is_unfinished(&server.home),
+            "{} does not exist; for a new standby, create it empty",
+            server.directory.display()
+        );
+        let mut standby = None;
+        let find_upstream = |status: &ServerStatus| {
+            standby = status.is_standby.then(|| status.clone());
+            parse_conninfo(&status.conninfo).map(|(_, upstream)| upstream)
+        };
+        let other_copies = self.spec.other_copies().count();
+        let mut observation = self.observer.observe(server, other_copies, find_upstream).await?;
+        if let Some(status) = standby {
+            let name = self.standby_name(&status).await?;
+            observation.standby_id = name.id;
+            observation.max_timeline = self.archived_timeline.get();
+            observation.needs_seed = self.unreachable_offset.get() == Some(status.durable_offset);
+            // After a restart by hand, this makes the agent reconnect it under its new name.
+            observation.streaming &= !observation.needs_seed
+                && parse_conninfo(&status.conninfo).is_some_and(|(used, _)| used == name);
+        }
+        if observation.position.is_none() && observation.role != CopyRole::Unknown {
+            self.warnings.take();
+        }
+        observation.warnings.clone_from(&self.warnings.borrow());
+        Ok(observation)
+    }
+
+    async fn check(&self) -> Result<Vec<String>> {
+        self.find_problems().await
+    }
+
+    async fn reconcile(&self) -> Result<()> {
+        self.reconcile_server().await
+    }
+
+    async fn start(&self) -> Result<()> {
+        self.start_standby().await
+    }
+
+    async fn restart(&self) -> Result<()> {
+        if self.server.is_running().await? {
+            let session = self.server.connect().await?;
+            ensure!(session.holds("pg_is_in_recovery()").await?, "it is the primary");
+            // This shortens the time in which commits wait for this standby.
+            session.execute("checkpoint").await?;
+            self.server.stop(RESTART_STOP_TIMEOUT).await?;
+        }
+        self.start().await
+    }
+
+    async fn follow(&self, upstream: &Peer) -> Result<()> {
+        self.follow_upstream(&upstream.name, &upstream.address).await
+    }
+
+    async fn rename(&self) -> Result<()> {
+        self.renew_standby_name().await
+    }
+
+    async fn detach(&self) -> Result<DetachOutcome> {
+        self.detach_upstream().await.map(|()| DetachOutcome::Detached)
+    }
+
+    async fn prepare(&self, deadline: Instant) -> Result<()> {
+        self.prepare_move(deadline).await
+    }
+
+    async fn promote(&self, timeline: u32) -> Result<()> {
+        let (server, session) = (&self.server, self.session().await?);
+        self.has_limits_to_log.set(false);
+        self.warnings.take();
+        if let Some(task) = self.archive_task.take() {
+            task.abort(); // the server's archiver takes `pg_wal` over
+        }
+        server.reserve_timelines(self.observer.timeline(server).await?, timeline).await?;
+        session.execute("select pg_promote(false) where pg_is_in_recovery()").await?;
+        session.wait_until("not pg_is_in_recovery()").await?;
+        server.mark_standby().await?;
+        let chosen = ServerStatus::query(&session).await?.primary_timeline.unwrap_or_default();
+        ensure!(
+            chosen == timeline,
+            "PostgreSQL has chosen timeline {chosen} instead of {timeline}"
+        );
+        let _ = self.create_missing_slots(&session).await; // `reconcile` reports a failure
+        Ok(())
+    }
+
+    async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {
+        let must_log_limits = self.has_limits_to_log.take()
+            && urgency == Urgency::Planned
+            && self.server.is_running().await?;
+        self.server.demote_with(self.session(), deadline).await?;
+        self.warnings.take();
+        if must_log_limits {
+            let remaining = || deadline.saturating_duration_since(Instant::now());
+            // After a failure, the old limits stay until the next move.
+            let _ = timeout(remaining() / 2, self.log_lowered_limits()).await;
+            self.server.demote(remaining()).await?;
+        }
+        Ok(())
+    }
+
+    async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
+        synchronous::synchronize(&self.server, &self.session().await?, standbys).await
+    }
+
+    async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
+        self.archive()?.save_backlog().await?;
+        let peer = peer::Peer::new(&source.address);
+        let saved = rejoin::rewind(&self.server, &peer, self, shared_offset).await?;
+        let _ = self.archive().and_then(|archive| archive.forget_backlog());
+        self.start_after_rejoin(source).await;
+        Ok(saved)
+    }
+
+    async fn seed(&self, source: &Peer) -> Result<SavedData> {
+        // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
+        let _ = async { self.archive()?.save_backlog().await }.await;
+        let saved = rejoin::seed(&self.server, &peer::Peer::new(&source.address), self).await?;
+        self.start_after_rejoin(source).await;
+        Ok(saved)
+    }
+
+    async fn snapshot(&self, target: &Path) -> Result<Vec<PathBuf>> {
+        rejoin::snapshot(&self.server, target).await
+    }
+}
+
+#[async_trait(?Send)]
+impl rejoin::Supervisor for Postgresql {
+    async fn halt(&self, patience: Duration) -> Result<LocalServer> {
+        self.server.stop(patience).await?;
+        Ok(self.server.clone())
+    }
+}

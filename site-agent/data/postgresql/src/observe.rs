@@ -1,0 +1,233 @@
+//! Observes the server over a connection that stays open (O1).
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs;
+
+use serde::Deserialize;
+use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_ticket::data::{CopyRole, Position, StandbyName, StoreHealth, StoreObservation};
+use tierce_ticket::ids::CopyName;
+
+use crate::control::PostmasterStatus;
+use crate::rejoin;
+use crate::server::LocalServer;
+use crate::session::{REPLAYED_ALL, Refused, Session, SessionKind};
+use crate::synchronous::parse_names;
+
+/// The result of `status.sql`. Offsets count bytes of the log.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct ServerStatus {
+    pub is_standby: bool,
+    /// The setting `primary_conninfo`.
+    pub conninfo: String,
+    pub restore_command: String,
+    pub is_streaming: bool,
+    pub(crate) synchronous_names: String,
+    pub(crate) system_identifier: i64,
+    /// Seconds since 1970, with six decimals.
+    pub(crate) started_at: String,
+    pub(crate) durable_offset: u64,
+    pub(crate) written_offset: u64,
+    pub(crate) primary_timeline: Option<u32>,
+    /// The standby follows nobody, and has applied all of its log.
+    pub(crate) is_replay_complete: bool,
+    pub(crate) is_replay_paused: bool,
+    pub(crate) is_replay_delayed: bool,
+    pub(crate) max_wal_senders: usize,
+    pub(crate) listen_addresses: String,
+    pub(crate) is_read_only: bool,
+    /// By default, the commits of some role or database do not wait for a standby.
+    pub(crate) has_local_commits: bool,
+    pub(crate) senders: Vec<WalSender>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct WalSender {
+    pub(crate) name: String,
+    pub(crate) is_streaming: bool,
+    pub(crate) sent_offset: Option<u64>,
+    pub(crate) replay_offset: Option<u64>,
+}
+
+/// A copy that is being seeded needs two senders, and the driver needs up to four.
+pub(crate) fn required_wal_senders(other_copies: usize) -> usize {
+    2 * other_copies + 4
+}
+
+impl ServerStatus {
+    pub(crate) async fn query(session: &Session) -> Result<Self> {
+        let sql = include_str!("status.sql").replace(":replayed_all", REPLAYED_ALL);
+        session.records(&sql).await?.pop().context("PostgreSQL has returned no status")
+    }
+
+    pub(crate) fn to_observation(&self, timeline: u32, other_copies: usize) -> StoreObservation {
+        // The agent may take the position of a standby without an upstream as final.
+        if self.is_standby && self.conninfo.is_empty() && !self.is_replay_complete {
+            return with_role(CopyRole::Starting);
+        }
+        let mut observation = StoreObservation {
+            system_id: self.system_identifier.cast_unsigned().to_string(),
+            position: Some(Position { timeline, offset: self.durable_offset }),
+            written_offset: self.written_offset,
+            synchronous: parse_names(&self.synchronous_names),
+            streaming: self.is_streaming,
+            problem: self.find_problem(other_copies),
+            ..with_role(if self.is_standby { CopyRole::Standby } else { CopyRole::Primary })
+        };
+        let mut names = BTreeSet::new();
+        for sender in &self.senders {
+            let Ok(name) = sender.name.parse::<StandbyName>() else { continue };
+            // A standby that reconnects can briefly have a second sender, which has no reply yet.
+            let may_acknowledge = sender.is_streaming || sender.replay_offset.is_some();
+            if may_acknowledge && !names.insert(name.clone()) {
+                observation.duplicate_replicas.insert(name.clone());
+            }
+            if let Some(offset) = sender.replay_offset
+                && sender.is_streaming
+                && sender.replay_offset <= sender.sent_offset
+            {
+                let lowest = observation.replicas.entry(name).or_insert(offset);
+                *lowest = offset.min(*lowest);
+            }
+        }
+        observation
+    }
+
+    fn find_problem(&self, other_copies: usize) -> Option<String> {
+        let senders = required_wal_senders(other_copies);
+        if self.max_wal_senders < senders {
+            return Some(format!("max_wal_senders must be at least {senders}"));
+        }
+        let is_ahead =
+            |sender: &&WalSender| sender.is_streaming && sender.replay_offset > sender.sent_offset;
+        if let Some(sender) = self.senders.iter().find(is_ahead).filter(|_| !self.is_standby) {
+            let name = sender.name.split('~').next().unwrap_or_default();
+            return Some(format!("{name} has log that this primary never wrote; reseed that copy"));
+        }
+        let problems = [
+            (
+                other_copies > 0 && ["", "localhost"].contains(&self.listen_addresses.as_str()),
+                "listen_addresses lets no other copy connect; change it, and stop the server",
+            ),
+            (
+                self.is_replay_paused,
+                "its replay is paused; see the log of PostgreSQL, then: \
+                 select pg_wal_replay_resume()",
+            ),
+            (
+                self.is_standby && self.is_replay_delayed,
+                "recovery_min_apply_delay would delay a failover; remove it",
+            ),
+            (
+                !self.is_standby && self.is_read_only,
+                "default_transaction_read_only is on, so clients cannot write",
+            ),
+            (
+                !self.is_standby && !self.synchronous_names.is_empty() && self.has_local_commits,
+                "synchronous_commit is not on, so a failover can lose acknowledged writes",
+            ),
+        ];
+        problems.into_iter().find(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+    }
+}
+
+fn with_role(role: CopyRole) -> StoreObservation {
+    StoreObservation { role, ..StoreObservation::default() }
+}
+
+/// Keeps its connections, so that a server that admits no further client still answers.
+#[derive(Debug, Default)]
+pub struct Observer {
+    session: RefCell<Option<Session>>,
+    /// Only a standby needs it. At a primary, monitoring tools would take it for a replica.
+    wal_sender: RefCell<Option<Session>>,
+}
+
+#[expect(clippy::missing_errors_doc, reason = "each fails if the server cannot be queried")]
+impl Observer {
+    /// Observations use this session too, so it is only for short statements.
+    pub async fn session(&self, server: &LocalServer) -> Result<Session> {
+        reuse_or(&self.session, server.connect()).await
+    }
+
+    /// The timeline that the server writes or replays.
+    pub async fn timeline(&self, server: &LocalServer) -> Result<u32> {
+        let connect = server.connect_as(SessionKind::WalSender);
+        reuse_or(&self.wal_sender, connect).await?.timeline().await
+    }
+
+    /// `upstream` is called if the server has a position, and returns the copy that it follows.
+    pub async fn observe(
+        &self,
+        server: &LocalServer,
+        other_copies: usize,
+        upstream: impl FnOnce(&ServerStatus) -> Option<CopyName>,
+    ) -> Result<StoreObservation> {
+        let is_unfinished = rejoin::is_unfinished(&server.home);
+        if !server.is_running().await? {
+            // Only a new copy cures an interrupted rewind. Its own writes are saved by then.
+            let is_empty = is_unfinished || rejoin::is_empty(&server.directory)?;
+            return Ok(with_role(if is_empty { CopyRole::Empty } else { CopyRole::Stopped }));
+        }
+        let directory = server.directory.display();
+        ensure!(!is_unfinished, "a server runs in {directory}, which is half rewound: stop it");
+        if admits_no_writer(server) {
+            return Ok(with_role(CopyRole::Starting));
+        }
+        let mut result = self.query(server).await;
+        if result.as_ref().is_err_and(|error| !error.is::<Refused>()) {
+            // The server may have ended the kept session.
+            result = self.query(server).await;
+        }
+        match result {
+            Ok((status, timeline)) => {
+                let mut observation = status.to_observation(timeline, other_copies);
+                observation.upstream = observation.position.and_then(|_| upstream(&status));
+                Ok(observation)
+            }
+            Err(_) if !server.is_running().await? => Ok(with_role(CopyRole::Stopped)),
+            Err(error) if error.is::<Refused>() => {
+                Ok(StoreObservation { health: StoreHealth::Busy, ..with_role(CopyRole::Unknown) })
+            }
+            Err(_) if server.lock_file().is_none() && server.is_marked_standby() => {
+                Ok(with_role(CopyRole::Starting))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn query(&self, server: &LocalServer) -> Result<(ServerStatus, u32)> {
+        let status = ServerStatus::query(&self.session(server).await?).await?;
+        if let Some(timeline) = status.primary_timeline {
+            self.wal_sender.take();
+            return Ok((status, timeline));
+        }
+        Ok((status, self.timeline(server).await?))
+    }
+}
+
+async fn reuse_or(
+    kept: &RefCell<Option<Session>>,
+    connect: impl Future<Output = Result<Session>>,
+) -> Result<Session> {
+    if let Some(session) = kept.borrow().clone().filter(|session| !session.is_closed()) {
+        return Ok(session);
+    }
+    let session = connect.await?;
+    kept.replace(Some(session.clone()));
+    Ok(session)
+}
+
+/// True for a standby before it is consistent, in single-user mode, and under `pg_upgrade`.
+fn admits_no_writer(server: &LocalServer) -> bool {
+    let is_upgrading = || {
+        let options = fs::read_to_string(server.directory.join("postmaster.opts"));
+        options.is_ok_and(|options| options.contains("\"-b\""))
+    };
+    server.lock_file().is_some_and(|lock| {
+        lock.pid < 0
+            || lock.status == PostmasterStatus::Starting && server.is_marked_standby()
+            || lock.listen_address.is_empty() && is_upgrading()
+    })
+}

@@ -1,0 +1,79 @@
+//! Reaches the server of another copy.
+//!
+//! This uses `psql`, so that password files, TLS and Kerberos work as they do for the WAL receiver.
+
+use std::process::Command;
+use std::time::Duration;
+
+use tierce_driver_api::tools::{first_error, run};
+use tierce_driver_api::{Context as _, Result, bail};
+use tierce_sys::process::ProgramRunner;
+
+use crate::server::LocalServer;
+use crate::session::{SESSION_OPTIONS, parse_column};
+
+/// Without these, a transfer from a primary that has lost its power would wait for hours.
+pub(crate) const NETWORK_TIMEOUTS: &str =
+    "connect_timeout=3 keepalives_idle=3 keepalives_interval=2 tcp_user_timeout=20000";
+
+/// Patroni has a role for each of these purposes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Login {
+    Replication,
+    Rewind,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    pub conninfo: String,
+    /// Variables such as `PGUSER`.
+    pub replication_env: Vec<(String, String)>,
+    pub rewind_env: Vec<(String, String)>,
+}
+
+#[expect(clippy::missing_errors_doc, reason = "each fails with the first error of psql")]
+impl Peer {
+    /// `address` consists of libpq's `key=value` pairs.
+    pub fn new(address: &str) -> Self {
+        Self { conninfo: format!("{NETWORK_TIMEOUTS} {address}"), ..Self::default() }
+    }
+
+    /// The caller adds `conninfo`, because the programs have different options for it.
+    pub fn command(&self, server: &LocalServer, login: Login, program: &str) -> Command {
+        let mut command = server.command(program);
+        command.envs(match login {
+            Login::Replication => self.replication_env.clone(),
+            Login::Rewind => self.rewind_env.clone(),
+        });
+        command
+    }
+
+    /// Returns one line for each row, with `|` between the columns and no final line break.
+    pub async fn query(&self, server: &LocalServer, sql: &str) -> Result<String> {
+        Ok(String::from_utf8_lossy(&self.query_bytes(server, sql).await?).trim_end().to_owned())
+    }
+
+    /// Each statement is a transaction of its own.
+    pub async fn query_bytes(&self, server: &LocalServer, sql: &str) -> Result<Vec<u8>> {
+        let mut psql = self.command(server, Login::Rewind, "psql");
+        psql.args(["-AtXqw", "-v", "ON_ERROR_STOP=1"]);
+        psql.arg(format!("{} dbname=postgres options='{SESSION_OPTIONS}'", self.conninfo));
+        let runner =
+            ProgramRunner { stdin: sql.as_bytes(), ..ProgramRunner::foreground(Duration::MAX) };
+        let output = runner.output(&mut psql).await.context("cannot run psql")?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            bail!("{}", first_error(&errors).unwrap_or("psql has failed"));
+        }
+        Ok(output.stdout)
+    }
+
+    /// Logs in for replication, and returns the system identifier and the timeline.
+    pub async fn identify(&self, server: &LocalServer) -> Result<(String, u32)> {
+        let mut psql = self.command(server, Login::Replication, "psql");
+        psql.args(["-AtXqwc", "IDENTIFY_SYSTEM", &format!("{} replication=true", self.conninfo)]);
+        let output = run(&mut psql).await?;
+        let row: Vec<_> = output.split('|').collect();
+        Ok((parse_column(&row, 0)?, parse_column(&row, 1)?))
+    }
+}

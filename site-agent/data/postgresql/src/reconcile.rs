@@ -1,0 +1,168 @@
+//! Repairs the settings, slots and archive of a running server, and collects its warnings.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tierce_driver_api::{Context as _, Result};
+use tierce_ticket::data::WarningKind;
+use tokio::time::timeout;
+
+use crate::Postgresql;
+use crate::control::limits_above;
+use crate::observe::ServerStatus;
+use crate::peer::Peer;
+use crate::server::available_bytes;
+use crate::session::{END_BLOCKING_READERS, Session, quote_literal};
+use crate::slots::{Slot, SlotChange, SlotPolicy, SlotRole, awaited_slots, slot_name};
+use crate::startup::running_limits;
+use crate::synchronous::parse_names;
+use crate::upstream::{STANDBY_STOP_TIMEOUT, parse_conninfo};
+
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Postgresql {
+    /// A failed part does not prevent the later ones.
+    pub(crate) async fn reconcile_server(&self) -> Result<()> {
+        let session = self.session().await?;
+        let status = ServerStatus::query(&session).await?;
+        let archive = self.reconcile_archive(&status);
+        let settings = self.reconcile_settings(&session, &status).await;
+        let slots = self.reconcile_slots(&session, &status).await;
+        archive.and(settings).and(slots).and(self.unblock_replay(&session, &status).await)
+    }
+
+    fn set_warning(&self, kind: WarningKind, text: Option<String>) {
+        let mut warnings = self.warnings.borrow_mut();
+        warnings.remove(&kind);
+        warnings.extend(text.map(|text| (kind, text)));
+    }
+
+    fn reconcile_archive(&self, status: &ServerStatus) -> Result<()> {
+        let archive = self.archive()?;
+        self.set_warning(WarningKind::Archive, archive.warning()?);
+        let mut task = self.archive_task.borrow_mut();
+        task.take_if(|task| task.is_finished());
+        // A standby without an upstream may be promoted again, and then archives by itself.
+        let has_upstream = status.is_standby && !status.conninfo.is_empty();
+        if task.is_none() && archive.has_work(has_upstream)? {
+            *task = Some(tokio::task::spawn_local(archive.drain(has_upstream)));
+        }
+        Ok(())
+    }
+
+    async fn reconcile_settings(&self, session: &Session, status: &ServerStatus) -> Result<()> {
+        if !self.server.is_marked_standby() {
+            self.server.mark_standby().await?;
+        }
+        self.install_settings(Some(session)).await?;
+        if status.is_streaming && !status.restore_command.is_empty() {
+            self.rewrite_upstream(session).await?;
+        }
+        let pending = "select left(string_agg(name, ', ' order by name), 100)
+            || ' will change at the next restart' from pg_settings where pending_restart";
+        // With such an error the server ignores each reload, so it cannot change its role.
+        let invalid = "select min(sourcefile || ', line ' || sourceline)
+            || ' has an error, which can prevent a failover' from pg_file_settings
+            where error is not null and (name is null or current_setting(name, true) is null)";
+        for (kind, sql) in [(WarningKind::PendingRestart, pending), (WarningKind::Other, invalid)] {
+            let text: String = session.value(sql).await?;
+            self.set_warning(kind, Some(text).filter(|text| !text.is_empty()));
+        }
+        Ok(())
+    }
+
+    async fn unblock_replay(&self, session: &Session, status: &ServerStatus) -> Result<()> {
+        // Without a primary, a takeover may be waiting for this copy's position.
+        if status.is_standby && !status.is_streaming {
+            session.execute(END_BLOCKING_READERS).await?;
+        }
+        if status.is_replay_paused {
+            let logged = self.server.control_data().await?.limits;
+            if !limits_above(&logged, &running_limits(session).await?).is_empty() {
+                // The primary has raised a limit. The next start takes it over.
+                self.server.stop(STANDBY_STOP_TIMEOUT).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn slot_policy(&self, role: SlotRole, max_bytes: u64) -> SlotPolicy {
+        let wanted = self.spec.other_copies().map(slot_name).collect();
+        SlotPolicy { role, wanted, max_bytes, upstream_slots: BTreeSet::new() }
+    }
+
+    pub(crate) async fn create_missing_slots(&self, session: &Session) -> Result<()> {
+        let policy = self.slot_policy(SlotRole::DetachedStandby, u64::MAX);
+        apply_slot_changes(session, &policy.plan(&Slot::query_all(session).await?)).await
+    }
+
+    async fn reconcile_slots(&self, session: &Session, status: &ServerStatus) -> Result<()> {
+        let role = match (status.is_standby, status.is_streaming) {
+            (false, _) => SlotRole::Primary,
+            (true, false) => SlotRole::DetachedStandby,
+            (true, true) => SlotRole::StreamingStandby,
+        };
+        // A slot thus fills at most half of the free space. The server keeps the log since its last
+        // checkpoint in any case, and a new slot begins there.
+        let free_bytes = available_bytes(&self.server.directory.join("pg_wal"))?;
+        let checkpoint: u64 =
+            session.value("select redo_lsn - '0/0' from pg_control_checkpoint()").await?;
+        let kept_anyway = status.written_offset.saturating_sub(checkpoint).saturating_mul(2);
+        let max_bytes = self.params.slot_keep_bytes.min(free_bytes);
+        let max_bytes = max_bytes.max(self.params.wal_keep_bytes).max(kept_anyway);
+        let mut policy = self.slot_policy(role, max_bytes);
+        let slots = Slot::query_all(session).await?;
+        if role == SlotRole::StreamingStandby
+            && slots.iter().any(|slot| slot.is_orphan() && slot.is_failover)
+            && let Some((_, upstream)) = parse_conninfo(&status.conninfo)
+            && let Some(address) = self.spec.addresses.get(&upstream)
+        {
+            let condition = "failover and not pg_is_in_recovery()";
+            policy.upstream_slots = self.peer_slots(address, condition).await.unwrap_or_default();
+        }
+        self.set_warning(WarningKind::Slot, policy.warning(&slots));
+        apply_slot_changes(session, &policy.plan(&slots)).await?;
+
+        let setting = "synchronized_standby_slots";
+        let current: String =
+            session.value(&format!("select current_setting('{setting}', true)")).await?;
+        let synchronous = parse_names(&status.synchronous_names);
+        let synchronous = synchronous.iter().map(|name| slot_name(&name.copy)).collect();
+        let awaited =
+            awaited_slots(&current, if status.is_standby { &[] } else { &slots }, &synchronous);
+        if awaited.replace(' ', "") != current.replace(' ', "") {
+            session.set_system(setting, &awaited).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the lasting slots at another copy that meet an SQL condition.
+    pub(crate) async fn peer_slots(
+        &self,
+        address: &str,
+        condition: &str,
+    ) -> Result<BTreeSet<String>> {
+        let sql = format!(
+            "select slot_name from pg_replication_slots where not temporary and {condition}"
+        );
+        let peer = Peer::new(address);
+        let names = timeout(PEER_QUERY_TIMEOUT, peer.query(&self.server, &sql)).await??;
+        Ok(names.lines().map(str::to_owned).collect())
+    }
+}
+
+/// Sends all changes at once, so that a cancelled call leaves no copy without its slot.
+async fn apply_slot_changes(session: &Session, changes: &[SlotChange]) -> Result<()> {
+    for change in changes {
+        if let SlotChange::Drop(name) = change {
+            let end_sender = format!(
+                "select pg_terminate_backend(active_pid, 500) from pg_replication_slots
+                 where slot_name = {}",
+                quote_literal(name)
+            );
+            session.execute(&end_sender).await?;
+        }
+    }
+    let sql: String = changes.iter().map(SlotChange::to_sql).collect();
+    session.execute(&sql).await.context("cannot change the replication slots")
+}

@@ -1,0 +1,196 @@
+//! The files, programs and processes of one data directory.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tierce_driver_api::tools::{Account, blocking, run, sibling, write_file};
+use tierce_driver_api::{Context as _, Host, Profile, Result, StoreSpec};
+
+use crate::conf_file::{self, AUTO_CONF};
+use crate::control::{ControlData, LockFile};
+use crate::lsn::history_file;
+use crate::session::{Refused, Session, SessionKind};
+
+/// `synchronous_standby_names` at a standby. After a promotion by hand, no commit is acknowledged.
+pub const NO_TICKET: &str = "FIRST 1 (\"no-ticket\")";
+/// A history file with this text only keeps PostgreSQL from choosing its number.
+const PLACEHOLDER: &str = "reserved by tierce";
+
+#[derive(Clone, Debug)]
+pub struct LocalServer {
+    pub directory: PathBuf,
+    /// The usual place of `directory`. The files beside it are named after it.
+    pub home: PathBuf,
+    pub user: String,
+    pub host: Host,
+    programs: Option<PathBuf>,
+}
+
+#[expect(clippy::missing_errors_doc, reason = "each passes on the error of a file or the server")]
+impl LocalServer {
+    /// Returns a profile without a unit.
+    pub fn profile(spec: &StoreSpec) -> Result<Profile> {
+        let directory: PathBuf = spec
+            .param("directory")
+            .filter(|directory| directory.starts_with('/'))
+            .map(|directory| Path::new(directory).components().collect())
+            .context("params.directory must be the absolute path of the data directory")?;
+        Ok(Profile {
+            user: spec.param("user").unwrap_or("postgres").to_owned(),
+            extra_storage: vec![directory.join("pg_wal")],
+            directory,
+            process_names: &["postgres", "postmaster"],
+            directory_option: "-D ",
+            stop_signal: Some(nix::sys::signal::Signal::SIGINT),
+            ..Profile::default()
+        })
+    }
+
+    pub fn new(spec: &StoreSpec, host: Host) -> Result<Self> {
+        let Profile { directory, user, .. } = Self::profile(spec)?;
+        let (user, programs) = (Account::resolve(&user)?.name, spec.param("programs"));
+        let programs = programs.map(PathBuf::from);
+        Ok(Self { home: directory.clone(), directory, user, host, programs })
+    }
+
+    /// The same server with its data in another place.
+    #[must_use]
+    pub fn at(&self, directory: impl Into<PathBuf>) -> Self {
+        Self { directory: directory.into(), ..self.clone() }
+    }
+
+    /// Returns `HOME.SUFFIX`.
+    pub fn beside(&self, suffix: &str) -> PathBuf {
+        sibling(&self.home, suffix)
+    }
+
+    /// The major version of the data, or else the one in the directory's name.
+    pub fn version(&self) -> Option<u32> {
+        let file = fs::read_to_string(self.directory.join("PG_VERSION")).unwrap_or_default();
+        let parent = || self.home.parent()?.file_name()?.to_str()?.parse().ok();
+        file.trim().parse().ok().or_else(parent)
+    }
+
+    /// One of PostgreSQL's programs, in the version of the data and with English messages.
+    pub fn command(&self, program: &str) -> Command {
+        let packaged = self.version().into_iter().chain((14..40).rev()).flat_map(|version| {
+            [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")]
+        });
+        let folders = self.programs.iter().cloned().chain(packaged.map(PathBuf::from));
+        let path = folders.map(|folder| folder.join(program)).find(|path| path.exists());
+        let mut command = Command::new(path.unwrap_or_else(|| program.into()));
+        command.env("LC_MESSAGES", "C").env_remove("LC_ALL").env_remove("LANGUAGE");
+        command
+    }
+
+    pub async fn control_data(&self) -> Result<ControlData> {
+        run(self.command("pg_controldata").arg(&self.directory)).await?.parse()
+    }
+
+    pub fn lock_file(&self) -> Option<LockFile> {
+        LockFile::parse(&fs::read_to_string(self.directory.join("postmaster.pid")).ok()?)
+    }
+
+    pub async fn is_running(&self) -> Result<bool> {
+        self.host.is_running(&self.directory).await
+    }
+
+    /// Logs in as a WAL sender if `max_connections` is used up.
+    pub async fn connect(&self) -> Result<Session> {
+        match self.connect_as(SessionKind::Ordinary).await {
+            Err(error) if error.is::<Refused>() => self.connect_as(SessionKind::WalSender).await,
+            result => result,
+        }
+    }
+
+    pub(crate) async fn connect_as(&self, kind: SessionKind) -> Result<Session> {
+        let lock = self.lock_file().context("PostgreSQL has no postmaster.pid")?;
+        Session::connect(&lock, &self.user, kind).await
+    }
+
+    /// The timeline that the running server writes or replays.
+    pub async fn timeline(&self) -> Result<u32> {
+        self.connect_as(SessionKind::WalSender).await?.timeline().await
+    }
+
+    pub(crate) fn is_marked_standby(&self) -> bool {
+        self.directory.join("standby.signal").exists()
+    }
+
+    /// PostgreSQL reads `standby.signal` only when it starts. So a primary can have the file, and
+    /// then returns as a standby after any crash or reboot, whoever starts it (D3).
+    pub async fn mark_standby(&self) -> Result<()> {
+        let directory = self.directory.clone();
+        blocking(move || {
+            fs::File::options().append(true).create(true).open(directory.join("standby.signal"))?;
+            Ok(tierce_sys::fs::sync_dir(&directory)?)
+        })
+        .await
+        .context("cannot create standby.signal")
+    }
+
+    /// Sets [`NO_TICKET`] for a server that does not run.
+    pub async fn forbid_commits(&self) -> Result<()> {
+        let name = "synchronous_standby_names";
+        conf_file::edit(&self.directory.join(AUTO_CONF), |text| {
+            let kept = conf_file::without(text, |setting, _| setting == name);
+            [kept, conf_file::format_line(name, NO_TICKET).into_bytes()].concat()
+        })
+        .await
+        .map(drop)
+    }
+
+    /// PostgreSQL takes the first free number for its new timeline, so this occupies those between
+    /// `current` and `wanted`.
+    pub async fn reserve_timelines(&self, current: u32, wanted: u32) -> Result<()> {
+        for timeline in current.saturating_add(1)..wanted {
+            let file = self.directory.join("pg_wal").join(history_file(timeline));
+            if !file.exists() {
+                write_file(&file, format!("{current}\t0/0\t{PLACEHOLDER}\n")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A promotion that did not finish leaves placeholders, which PostgreSQL would try to follow.
+    pub async fn remove_placeholders(&self) -> Result<()> {
+        let wal_dir = self.directory.join("pg_wal");
+        for timeline in list_stems(&wal_dir, ".history")?.iter().rev() {
+            let file = wal_dir.join(format!("{timeline}.history"));
+            if !fs::read_to_string(&file).is_ok_and(|text| text.contains(PLACEHOLDER)) {
+                break;
+            }
+            remove_file(&file).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Lists the names that end with `suffix`, without it and in order. A missing folder has none.
+pub(crate) fn list_stems(folder: &Path, suffix: &str) -> Result<Vec<String>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(|| folder.display().to_string())?,
+    };
+    let mut stems = Vec::new();
+    for entry in entries {
+        stems.extend(entry?.file_name().to_string_lossy().strip_suffix(suffix).map(str::to_owned));
+    }
+    stems.sort();
+    Ok(stems)
+}
+
+/// A missing file is no error.
+pub(crate) async fn remove_file(path: &Path) -> Result<()> {
+    match tokio::fs::remove_file(path).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| path.display().to_string()),
+    }
+}
+
+pub(crate) fn available_bytes(path: &Path) -> Result<u64> {
+    let volume = nix::sys::statvfs::statvfs(path)?;
+    Ok(volume.blocks_available().saturating_mul(volume.fragment_size()))
+}

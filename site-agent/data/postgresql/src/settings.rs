@@ -1,0 +1,125 @@
+//! Keeps Tierce's settings in files, so that they apply whoever starts the server (O6).
+//!
+//! `postgresql.conf` includes `postgresql.tierce.conf`, which includes a file below `/run`. Only
+//! that last file names the upstream and the standby, so no backup has these names (O4).
+
+use std::path::PathBuf;
+
+use tierce_driver_api::Result;
+use tierce_sys::fs::AtomicWrite;
+
+use crate::Postgresql;
+use crate::conf_file::{self, AUTO_CONF, Configuration, format_line};
+use crate::control::Limits;
+use crate::session::Session;
+
+const HEADER: &str = "# Tierce writes this file, and undoes changes to it.\n";
+const HELD_MARK: &str = "# only for this start, by Tierce";
+
+const FIXED_SETTINGS: [(&str, &str); 9] = [
+    ("hot_standby", "on"),
+    ("wal_log_hints", "on"),
+    ("wal_retrieve_retry_interval", "1s"),
+    ("wal_receiver_timeout", "5s"),
+    ("recovery_init_sync_method", "syncfs"),
+    ("recovery_target_timeline", "latest"),
+    ("primary_conninfo", ""),
+    ("primary_slot_name", ""),
+    // An archive would feed a detached standby, and lead it onto the timeline of a test restore.
+    ("restore_command", ""),
+];
+
+fn owned_names() -> impl Iterator<Item = &'static str> {
+    FIXED_SETTINGS.into_iter().map(|(name, _)| name).chain(["wal_keep_size"])
+}
+
+impl Postgresql {
+    async fn upstream_file(&self) -> Result<PathBuf> {
+        Ok(self.server.host.runtime_dir().await?.join("upstream.tierce.conf"))
+    }
+
+    /// Returns true if the file has changed. The write needs no disk and no other thread, so a
+    /// cancelled action cannot overwrite what a later one has set.
+    pub(crate) async fn write_upstream_file(&self, text: &str) -> Result<bool> {
+        let file = self.upstream_file().await?;
+        let differs = !std::fs::read_to_string(&file).is_ok_and(|old| old == text);
+        if differs {
+            AtomicWrite::volatile().write(&file, text)?;
+        }
+        Ok(differs)
+    }
+
+    fn settings_file(&self) -> PathBuf {
+        self.params.config_file.with_extension("tierce.conf")
+    }
+
+    /// The configuration without Tierce's own files.
+    pub(crate) fn operator_configuration(&self) -> Result<Configuration> {
+        let mut all = Configuration::read(&self.params.config_file, &self.server.directory)?;
+        all.0.retain(|entry| !entry.file.to_string_lossy().ends_with(".tierce.conf"));
+        Ok(all)
+    }
+
+    /// Writes Tierce's file, and sees to it that nothing overrides it. `session` is `None` if the
+    /// server is stopped, which then forgets its upstream.
+    pub(crate) async fn install_settings(&self, session: Option<&Session>) -> Result<()> {
+        let own_files = [self.settings_file(), self.upstream_file().await?];
+        if session.is_none() || !own_files[1].exists() {
+            // The server would log each look for a missing file.
+            self.write_upstream_file("").await?;
+        }
+        let mut text = HEADER.to_owned();
+        text.extend(FIXED_SETTINGS.map(|(name, value)| format_line(name, value)));
+        text += &format_line("wal_keep_size", &format!("{}MB", self.params.wal_keep_bytes >> 20));
+        text += &format_line("include_if_exists", &own_files[1].to_string_lossy());
+        let mut has_changed = conf_file::edit(&own_files[0], |_| text.into_bytes()).await?;
+
+        let all = Configuration::read(&self.params.config_file, &self.server.directory)?;
+        let is_own = |name| all.entry(name).is_some_and(|entry| own_files.contains(&entry.file));
+        if !owned_names().all(is_own) {
+            self.remove_overrides(&all, session).await?;
+            has_changed = true;
+        }
+        if let Some(session) = session.filter(|_| has_changed) {
+            session.execute("select pg_reload_conf()").await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_overrides(&self, all: &Configuration, session: Option<&Session>) -> Result<()> {
+        let auto_conf = self.server.directory.join(AUTO_CONF);
+        let altered = |name: &str| all.entry(name).filter(|entry| entry.file == auto_conf);
+        let settings_file = self.settings_file();
+        let file_name = settings_file.file_name().unwrap_or_default().to_string_lossy();
+        let include = format_line("include_if_exists", &file_name);
+        // The driver still uses the operator's command, so it only moves to the other file.
+        let moved = altered("restore_command").map(|entry| format_line(&entry.name, &entry.value));
+        conf_file::edit(&self.params.config_file, |text| {
+            let kept = conf_file::without(text, |_, line| line == include);
+            [&kept, moved.unwrap_or_default().as_bytes(), include.as_bytes()].concat()
+        })
+        .await?;
+        let Some(session) = session else {
+            let is_owned = |name: &str, _: &str| owned_names().any(|owned| owned == name);
+            conf_file::edit(&auto_conf, |text| conf_file::without(text, is_owned)).await?;
+            return Ok(());
+        };
+        for name in owned_names().filter(|name| altered(name).is_some()) {
+            session.execute(&format!("alter system reset {name}")).await?;
+        }
+        Ok(())
+    }
+
+    /// Overrides the configured limits, until a call with none.
+    pub(crate) async fn hold_limits(&self, limits: &Limits) -> Result<()> {
+        conf_file::edit(&self.server.directory.join(AUTO_CONF), |text| {
+            let mut text = conf_file::without(text, |_, line| line.contains(HELD_MARK));
+            for (name, value) in limits {
+                text.extend(format!("{name} = {value} {HELD_MARK}\n").bytes());
+            }
+            text
+        })
+        .await
+        .map(drop)
+    }
+}

@@ -1,0 +1,143 @@
+//! Stops the server by signals, which work even if it takes no connection.
+
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::Deserialize;
+use tierce_driver_api::tools::wait_until;
+use tierce_driver_api::{Result, bail};
+use tokio::time::{Instant, timeout};
+
+use crate::control::ClusterState;
+use crate::server::LocalServer;
+use crate::session::Session;
+
+/// How long an archiver or a WAL sender may delay a shutdown.
+const STRAGGLER_GRACE: Duration = Duration::from_millis(750);
+const MAX_QUERY_TIME: Duration = Duration::from_millis(200);
+/// A cautious guess at the speed of a checkpoint.
+const CHECKPOINT_BYTES_PER_SECOND: f64 = 100e6;
+/// With this much time, a checkpoint that is too slow can still be interrupted.
+const AMPLE_TIME: Duration = Duration::from_secs(10);
+
+/// What a primary's clean shutdown would wait for.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct ShutdownWork {
+    /// The log since the last checkpoint, as an estimate of the unwritten pages.
+    pub(crate) dirty_bytes: u64,
+    /// Each of these processes waits until its subscriber has confirmed all changes.
+    pub(crate) logical_senders: Vec<i32>,
+}
+
+impl ShutdownWork {
+    /// Assumes no work if the server does not answer within a small part of `time_limit`.
+    pub(crate) async fn query(
+        session: impl Future<Output = Result<Session>>,
+        time_limit: Duration,
+    ) -> Self {
+        let sql = "select pg_current_wal_insert_lsn() - redo_lsn dirty_bytes,
+            array(select active_pid from pg_replication_slots
+                where slot_type = 'logical' and active) logical_senders
+            from pg_control_checkpoint() where not pg_is_in_recovery()";
+        let query = async { session.await.ok()?.records(sql).await.ok()?.pop() };
+        timeout(MAX_QUERY_TIME.min(time_limit / 20), query).await.ok().flatten().unwrap_or_default()
+    }
+
+    /// No signal ends a checkpointer while it waits for the disk. So a checkpoint that cannot
+    /// finish before the end of a lease must not begin.
+    pub(crate) fn allows_checkpoint(&self, time_limit: Duration) -> bool {
+        let seconds = self.dirty_bytes as f64 / CHECKPOINT_BYTES_PER_SECOND;
+        time_limit >= AMPLE_TIME || seconds <= time_limit.as_secs_f64() / 2.0
+    }
+}
+
+impl LocalServer {
+    /// Stops the server. A clean shutdown gets half of the time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a process is left after `time_limit`.
+    pub async fn stop(&self, time_limit: Duration) -> Result<()> {
+        self.stop_with(&ShutdownWork::default(), time_limit).await
+    }
+
+    /// Stops the server so that it stays down, or returns as a standby.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a process is left after `time_limit`.
+    pub async fn demote(&self, time_limit: Duration) -> Result<()> {
+        self.demote_with(self.connect(), Instant::now() + time_limit).await
+    }
+
+    pub(crate) async fn demote_with(
+        &self,
+        session: impl Future<Output = Result<Session>>,
+        deadline: Instant,
+    ) -> Result<()> {
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        self.stop_with(&ShutdownWork::query(session, remaining()).await, remaining()).await?;
+        if !self.is_marked_standby() && self.directory.join("PG_VERSION").exists() {
+            // A full or frozen disk must not fail the demotion. The next start sets the mark.
+            let _ = timeout(remaining() / 2, self.mark_standby()).await;
+            // Patroni may have started the server without the mark.
+            self.stop(remaining()).await?;
+        }
+        Ok(())
+    }
+
+    async fn stop_with(&self, work: &ShutdownWork, time_limit: Duration) -> Result<()> {
+        let start = Instant::now();
+        if work.allows_checkpoint(time_limit)
+            && let Ok(Ok(true)) = timeout(time_limit / 2, self.shut_down_cleanly(work)).await
+        {
+            return Ok(());
+        }
+        self.host.signal_server(&self.directory, Signal::SIGQUIT).await?;
+        if self.exits_within((time_limit / 5).min(Duration::from_secs(5))).await? {
+            return Ok(());
+        }
+        while start.elapsed() < time_limit.mul_f64(0.95) {
+            self.host.signal_server(&self.directory, Signal::SIGKILL).await?;
+            if self.exits_within(time_limit / 20).await? {
+                return Ok(());
+            }
+        }
+        let pids = self.host.server_pids(&self.directory).await?;
+        if !pids.is_empty() {
+            bail!("PostgreSQL does not stop: processes {pids:?}");
+        }
+        Ok(())
+    }
+
+    /// Returns false if the data is shut down, but an archiver or a WAL sender lingers.
+    async fn shut_down_cleanly(&self, work: &ShutdownWork) -> Result<bool> {
+        let pids = self.host.server_pids(&self.directory).await?;
+        if pids.is_empty() {
+            return Ok(true);
+        }
+        match self.lock_file().filter(|lock| pids.contains(&lock.pid)) {
+            Some(lock) => kill(Pid::from_raw(lock.pid), Signal::SIGINT)?,
+            None => self.host.signal_server(&self.directory, Signal::SIGINT).await?,
+        }
+        let mut is_data_shut_down = false;
+        while !self.exits_within(STRAGGLER_GRACE).await? {
+            if is_data_shut_down {
+                return Ok(false);
+            }
+            let pids = self.host.server_pids(&self.directory).await?;
+            for pid in pids.into_iter().filter(|pid| work.logical_senders.contains(pid)) {
+                let _ = kill(Pid::from_raw(pid), Signal::SIGTERM); // it may have exited
+            }
+            is_data_shut_down = self.control_data().await.is_ok_and(|control| {
+                matches!(control.state, ClusterState::ShutDown | ClusterState::ShutDownInRecovery)
+            });
+        }
+        Ok(true)
+    }
+
+    async fn exits_within(&self, time_limit: Duration) -> Result<bool> {
+        wait_until(time_limit, async || Ok(!self.is_running().await?)).await
+    }
+}

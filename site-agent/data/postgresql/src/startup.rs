@@ -1,0 +1,132 @@
+//! Starts the server as a hot standby, also after a change of `max_connections` or its like.
+//!
+//! A hot standby refuses a limit below the one in the log, and only a primary's start logs a lower
+//! one. So a standby starts with the old value, and a planned move logs the new one.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use tierce_driver_api::tools::{run, wait_until};
+use tierce_driver_api::{Context as _, Result, bail, ensure};
+
+use crate::Postgresql;
+use crate::control::{ClusterState, LIMITS, Limits, PostmasterStatus, limits_above};
+use crate::server::remove_file;
+use crate::session::Session;
+
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(6);
+/// A longer recovery goes on after `start` has returned.
+const RECOVERY_WAIT: Duration = Duration::from_secs(2);
+const MAX_LOG_BYTES: u64 = 1 << 20;
+
+/// The files in which the server may log, each with its length at some moment.
+pub(crate) struct LogCursor(Vec<(PathBuf, u64)>);
+
+impl LogCursor {
+    /// The last fatal error since then, or else a pointer to the log.
+    pub(crate) fn last_error(&self) -> String {
+        let read_error = |(path, offset): &(PathBuf, u64)| {
+            let (mut file, mut bytes) = (File::open(path).ok()?, Vec::new());
+            file.seek(SeekFrom::Start(*offset)).ok()?;
+            file.take(MAX_LOG_BYTES).read_to_end(&mut bytes).ok()?;
+            find_fatal_error(&String::from_utf8_lossy(&bytes)).map(str::to_owned)
+        };
+        self.0.iter().find_map(read_error).unwrap_or_else(|| "see the log of PostgreSQL".to_owned())
+    }
+}
+
+/// Refused clients do not count.
+pub(crate) fn find_fatal_error(log: &str) -> Option<&str> {
+    let mut lines = log.lines().rev().filter(|line| !line.contains("the database system is"));
+    lines.find_map(|line| Some(&line[line.find("FATAL: ").or_else(|| line.find("PANIC: "))?..]))
+}
+
+pub(crate) async fn running_limits(session: &Session) -> Result<Limits> {
+    let columns = LIMITS.map(|(name, ..)| format!("current_setting('{name}')::int {name}"));
+    let sql = format!("select {}", columns.join(", "));
+    session.records(&sql).await?.pop().context("PostgreSQL has returned no settings")
+}
+
+impl Postgresql {
+    pub(crate) fn log_cursor(&self) -> LogCursor {
+        let length = |path: &Path| path.metadata().map_or(0, |file| file.len());
+        let logs = self.params.unit_log.iter().chain([&self.params.log]);
+        LogCursor(logs.map(|path| (path.clone(), length(path))).collect())
+    }
+
+    fn server_command(&self, mode: &[&str]) -> Command {
+        let mut command = self.server.command("postgres");
+        command.args(mode).arg("-D").arg(&self.server.directory);
+        command.arg("-c").arg(format!("config_file={}", self.params.config_file.display()));
+        command
+    }
+
+    /// The standby follows nobody at first.
+    pub(crate) async fn start_standby(&self) -> Result<()> {
+        let server = &self.server;
+        let lock_file = server.directory.join("postmaster.pid");
+        let old_lock = std::fs::read(&lock_file).ok();
+        if server.is_running().await? {
+            return Ok(());
+        }
+        // A changed file belongs to a server that somebody else is starting.
+        if old_lock.is_some() && old_lock == std::fs::read(&lock_file).ok() {
+            // After a reboot, another process may have the number in this file.
+            remove_file(&lock_file).await?;
+        }
+        let config_file = &self.params.config_file;
+        ensure!(
+            config_file.exists(),
+            "{} is missing; set params.config-file",
+            config_file.display()
+        );
+        server.mark_standby().await?;
+        server.forbid_commits().await?;
+        server.remove_placeholders().await?;
+        self.install_settings(None).await?;
+        self.hold_limits(&Limits::new()).await?;
+        let configured = self.operator_configuration()?.limits();
+        self.hold_limits(&limits_above(&server.control_data().await?.limits, &configured)).await?;
+
+        let log = self.log_cursor();
+        let launched = self.launch().await;
+        self.hold_limits(&Limits::new()).await?;
+        launched?;
+        let is_ready = || server.lock_file().is_some_and(|l| l.status == PostmasterStatus::Ready);
+        wait_until(RECOVERY_WAIT, async || Ok(is_ready() || !server.is_running().await?)).await?;
+        if !server.is_running().await? {
+            bail!("PostgreSQL does not start: {}", log.last_error());
+        }
+        Ok(())
+    }
+
+    /// Returns when the server has read its configuration, or has failed.
+    async fn launch(&self) -> Result<()> {
+        let server = &self.server;
+        server.host.start_server(self.server_command(&[]), &self.params.log).await?;
+        let is_decided = async || Ok(server.lock_file().is_some() || !server.is_running().await?);
+        wait_until(LAUNCH_TIMEOUT, is_decided).await.map(drop)
+    }
+
+    /// Writes lowered limits into the log, by a start in single-user mode. Only the holder may do
+    /// that, after its shutdown and before it reports its final position.
+    pub(crate) async fn log_lowered_limits(&self) -> Result<()> {
+        let control = self.server.control_data().await?;
+        ensure!(control.state == ClusterState::ShutDown, "the shutdown was not clean");
+        let mut command = self.server_command(&["--single"]);
+        // A raised limit would halt the successor's replay.
+        for name in limits_above(&self.operator_configuration()?.limits(), &control.limits).keys() {
+            command.arg("-c").arg(format!("{name}={}", control.limits[name]));
+        }
+        remove_file(&self.server.directory.join("standby.signal")).await?;
+        run(command.arg("template1")).await.map(drop)
+    }
+
+    /// Returns the limits that the running server has above its configuration.
+    pub(crate) async fn lowered_limits(&self, session: &Session) -> Result<Limits> {
+        Ok(limits_above(&running_limits(session).await?, &self.operator_configuration()?.limits()))
+    }
+}

@@ -1,0 +1,36 @@
+select is_standby, conninfo, synchronous_names,
+    (pg_control_system()).system_identifier,
+    extract(epoch from pg_postmaster_start_time())::text started_at,
+    -- What a standby has received may end inside a record, and so may a flush that ends a page.
+    case when is_standby then pg_last_wal_replay_lsn()
+        when (flushed - '0/0') % current_setting('wal_block_size')::int <> 0 then flushed
+        else (pg_control_checkpoint()).checkpoint_lsn end - '0/0' durable_offset,
+    case when is_standby then 0 else pg_current_wal_lsn() - '0/0' end written_offset,
+    ('x' || left(pg_walfile_name(flushed), 8))::bit(32)::bigint primary_timeline,
+    is_replay_complete,
+    case when is_standby then pg_is_wal_replay_paused() else false end is_replay_paused,
+    current_setting('recovery_min_apply_delay') <> '0' is_replay_delayed,
+    exists (select from pg_stat_wal_receiver where status = 'streaming') is_streaming,
+    current_setting('restore_command') restore_command,
+    current_setting('max_wal_senders')::int max_wal_senders,
+    current_setting('listen_addresses') listen_addresses,
+    current_setting('default_transaction_read_only')::bool is_read_only,
+    current_setting('synchronous_commit') in ('off', 'local') or exists (
+        select from pg_db_role_setting, unnest(setconfig) setting
+        where setting ~* '^synchronous_commit=(off|local|false|no|0)$') has_local_commits,
+    array(select json_build_object('name', application_name,
+            'is_streaming', sender.state = 'streaming',
+            'sent_offset', sent_lsn - '0/0',
+            -- A WAL switch moves the replay to the segment's end, before its padding is sent.
+            'replay_offset', case when is_standby or replay_lsn <= sent_lsn then replay_lsn
+                when replay_lsn <= pg_current_wal_flush_lsn()
+                    and (replay_lsn - '0/0') % (pg_control_init()).bytes_per_wal_segment = 0
+                    and replay_lsn - sent_lsn < (pg_control_init()).bytes_per_wal_segment
+                then sent_lsn else replay_lsn end - '0/0')
+        from pg_stat_get_wal_senders() sender, pg_stat_get_activity(sender.pid)) senders
+-- `offset 0` evaluates these once, and before the position.
+from (select is_standby, conninfo, current_setting('synchronous_standby_names') synchronous_names,
+        case when not is_standby then pg_current_wal_flush_lsn() end flushed,
+        case when is_standby and conninfo = '' then :replayed_all else false end is_replay_complete
+    from pg_is_in_recovery() is_standby, current_setting('primary_conninfo') conninfo
+    offset 0) server

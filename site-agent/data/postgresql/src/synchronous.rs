@@ -1,0 +1,62 @@
+//! Reads and sets the standbys that commits wait for (D6).
+
+use std::collections::BTreeSet;
+
+use tierce_driver_api::Result;
+use tierce_ticket::data::StandbyName;
+
+use crate::server::LocalServer;
+use crate::session::Session;
+
+pub(crate) fn format_names(standbys: &BTreeSet<StandbyName>) -> String {
+    if standbys.is_empty() {
+        return String::new();
+    }
+    let names: Vec<_> = standbys.iter().map(|name| format!("\"{name}\"")).collect();
+    format!("FIRST {} ({})", names.len(), names.join(", "))
+}
+
+/// A value that Tierce would not write, such as a quorum, guarantees nothing. It gets a name that
+/// no copy has, so that the agent replaces it.
+pub(crate) fn parse_names(setting: &str) -> BTreeSet<StandbyName> {
+    let names = setting.split('"').skip(1).step_by(2).flat_map(str::parse).collect();
+    if format_names(&names) == setting {
+        names
+    } else {
+        "set-by-hand".parse().into_iter().collect()
+    }
+}
+
+/// Makes each later commit wait for all of `standbys`.
+///
+/// # Errors
+///
+/// Fails if the setting cannot be written, or if the server takes no further connection.
+pub async fn synchronize(
+    server: &LocalServer,
+    session: &Session,
+    standbys: &BTreeSet<StandbyName>,
+) -> Result<()> {
+    session.set_system("synchronous_standby_names", &format_names(standbys)).await?;
+    if standbys.is_empty() || session.holds("pg_is_in_recovery()").await? {
+        return Ok(());
+    }
+    // The checkpointer applies the setting some time later. A commit that waits proves that it has.
+    let probe = server.connect().await?;
+    probe.execute("set synchronous_commit = on; set application_name = 'tierce-probe'").await?;
+    let commit_repeatedly = async {
+        loop {
+            let commit = probe.execute("select pg_logical_emit_message(true, 'tierce', '')");
+            if let Err(error) = commit.await {
+                break error;
+            }
+        }
+    };
+    let probes = "from pg_stat_activity where application_name = 'tierce-probe'";
+    let is_waiting = format!("exists (select {probes} and wait_event = 'SyncRep')");
+    tokio::select! {
+        error = commit_repeatedly => return Err(error),
+        result = session.wait_until(&is_waiting) => result?,
+    }
+    session.execute(&format!("select pg_terminate_backend(pid) {probes}")).await
+}

@@ -1,0 +1,208 @@
+//! Connects a standby to its upstream, and disconnects it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tierce_driver_api::tools::{wait_until, write_file};
+use tierce_driver_api::{Context as _, Result, bail, ensure};
+use tierce_ticket::data::{StandbyId, StandbyName};
+use tierce_ticket::ids::CopyName;
+use tokio::time::{sleep, timeout};
+
+use crate::Postgresql;
+use crate::conf_file::format_line;
+use crate::control::limits_above;
+use crate::lsn::Lsn;
+use crate::observe::ServerStatus;
+use crate::peer::{NETWORK_TIMEOUTS, Peer};
+use crate::session::Session;
+use crate::slots::slot_name;
+
+const STREAM_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A WAL receiver says "streaming" before the primary has answered its request.
+const STREAM_SETTLE_TIME: Duration = Duration::from_millis(50);
+const ARCHIVE_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const STANDBY_STOP_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// PostgreSQL does not use the last word, which tells the driver the upstream.
+pub(crate) fn format_conninfo(address: &str, name: &StandbyName, upstream: &CopyName) -> String {
+    format!(
+        "{NETWORK_TIMEOUTS} dbname=postgres {address} options='-c wal_sender_timeout=5s' \
+         application_name={name} fallback_application_name={upstream}"
+    )
+}
+
+pub(crate) fn parse_conninfo(conninfo: &str) -> Option<(StandbyName, CopyName)> {
+    let (rest, upstream) = conninfo.rsplit_once(" fallback_application_name=")?;
+    Some((rest.rsplit_once(" application_name=")?.1.parse().ok()?, upstream.parse().ok()?))
+}
+
+/// Says whether each segment in a listing of `pg_wal` is later than `segment`, on any timeline.
+pub(crate) fn is_segment_removed(segment: &str, listing: &str) -> bool {
+    let is_segment = |name: &&str| name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let segments = listing.lines().filter(|name| name.len() == 24).filter(is_segment);
+    segments.map(|name| &name[8..]).min() > segment.get(8..)
+}
+
+impl crate::observe::Observer {
+    /// Returns the segment for which a standby waits at `offset`, if `peer` has surely removed it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the local server cannot be queried.
+    pub async fn find_removed_segment(
+        &self,
+        server: &crate::server::LocalServer,
+        peer: &Peer,
+        offset: u64,
+    ) -> Result<Option<String>> {
+        let session = self.session(server).await?;
+        let size = session.value("select bytes_per_wal_segment from pg_control_init()").await?;
+        let segment = Lsn(offset).segment_file(self.timeline(server).await?, size);
+        let listing = peer.query(server, "select pg_ls_dir('pg_wal', true, false)").await;
+        let is_held_up = "exists (select from pg_stat_activity where backend_type = 'startup'
+            and (wait_event_type in ('Lock', 'BufferPin')
+                or wait_event ~ '^Recovery(Conflict|Pause|ApplyDelay)'))";
+        let is_removed = listing.is_ok_and(|listing| is_segment_removed(&segment, &listing));
+        Ok((is_removed && !session.holds(is_held_up).await?).then_some(segment))
+    }
+}
+
+impl Postgresql {
+    /// The id changes with each start of the server, whoever makes it, and with each `rename`.
+    pub(crate) async fn standby_name(&self, status: &ServerStatus) -> Result<StandbyName> {
+        let sources = ["/proc/sys/kernel/random/boot_id".into(), self.nonce_file().await?];
+        let random = sources.map(|file| fs::read(file).unwrap_or_default()).concat();
+        let id = crc32c::crc32c_append(crc32c::crc32c(&random), status.started_at.as_bytes());
+        Ok(StandbyName { copy: self.spec.local_copy.clone(), id: Some(StandbyId(id)) })
+    }
+
+    async fn nonce_file(&self) -> Result<PathBuf> {
+        Ok(self.server.host.runtime_dir().await?.join("nonce"))
+    }
+
+    pub(crate) async fn renew_standby_name(&self) -> Result<()> {
+        let session = self.session().await?;
+        self.install_settings(Some(&session)).await?;
+        let nonce = fs::read("/proc/sys/kernel/random/uuid")?;
+        write_file(&self.nonce_file().await?, nonce).await?;
+        self.rewrite_upstream(&session).await
+    }
+
+    /// Brings the settings for the present upstream up to date, and ends the use of the archive.
+    pub(crate) async fn rewrite_upstream(&self, session: &Session) -> Result<()> {
+        let status = ServerStatus::query(session).await?;
+        let Some((_, upstream)) = parse_conninfo(&status.conninfo) else { return Ok(()) };
+        let address = self.spec.addresses.get(&upstream).context("its upstream has no address")?;
+        let conninfo = format_conninfo(address, &self.standby_name(&status).await?, &upstream);
+        self.write_upstream(session, &conninfo, "").await
+    }
+
+    async fn write_upstream(&self, session: &Session, conninfo: &str, restore: &str) -> Result<()> {
+        let slot = slot_name(&self.spec.local_copy);
+        let mut settings = vec![
+            ("primary_conninfo", conninfo),
+            ("primary_slot_name", &slot),
+            ("restore_command", restore),
+        ];
+        let can_sync_slots = "current_setting('wal_level') = 'logical'
+            and current_setting('sync_replication_slots', true) is not null";
+        if session.holds(can_sync_slots).await? {
+            settings.extend([("sync_replication_slots", "on"), ("hot_standby_feedback", "on")]);
+        }
+        let text: String = settings.iter().map(|(name, value)| format_line(name, value)).collect();
+        if self.write_upstream_file(&text).await?
+            || session.value::<String>("show primary_conninfo").await? != conninfo
+        {
+            session.reload_until("primary_conninfo", conninfo).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn follow_upstream(&self, upstream: &CopyName, address: &str) -> Result<()> {
+        let (session, log) = (self.session().await?, self.log_cursor());
+        self.install_settings(Some(&session)).await?;
+        let before = ServerStatus::query(&session).await?;
+        let conninfo = format_conninfo(address, &self.standby_name(&before).await?, upstream);
+        let is_retry = before.conninfo == conninfo;
+        if !is_retry {
+            self.unreachable_offset.set(None);
+        }
+        let restore = if is_retry { before.restore_command.as_str() } else { "" };
+        self.write_upstream(&session, &conninfo, restore).await?;
+        if self.unreachable_offset.get() != Some(before.durable_offset)
+            && wait_until(STREAM_TIMEOUT, async || streams_steadily(&session).await).await?
+        {
+            return Ok(());
+        }
+        let offset = ServerStatus::query(&session).await?.durable_offset;
+        if offset > before.durable_offset {
+            return Ok(()); // it still replays its own log, or the archive's
+        }
+        let peer = Peer::new(address);
+        peer.identify(&self.server).await?;
+        let Some(segment) = self.observer.find_removed_segment(&self.server, &peer, offset).await?
+        else {
+            self.unreachable_offset.set(None);
+            bail!("it receives no log from {upstream}: {}", log.last_error());
+        };
+        let archive = self.archive()?;
+        let is_archived = timeout(ARCHIVE_PROBE_TIMEOUT, archive.contains(&segment)).await;
+        if let Some(restore) = archive.segment_restore_command()
+            && is_archived.unwrap_or(true)
+        {
+            self.unreachable_offset.set(None);
+            self.write_upstream(&session, &conninfo, &restore).await?;
+            bail!("{upstream} has removed log that it needs, so it reads the archive");
+        }
+        self.unreachable_offset.set(Some(offset));
+        bail!("the log that it needs has already been removed at {upstream}; reseed this copy")
+    }
+
+    pub(crate) async fn detach_upstream(&self) -> Result<()> {
+        let session = self.session().await?;
+        self.install_settings(Some(&session)).await?;
+        self.unreachable_offset.set(None);
+        let replay = async {
+            self.write_upstream_file("").await?;
+            session.reload_until("primary_conninfo", "").await?;
+            session.replay_all().await
+        };
+        let search_archive = async {
+            let timeline = self.observer.timeline(&self.server).await?;
+            let known = timeline.max(self.archived_timeline.get());
+            let newest = self.archive()?.find_newer_timeline(known).await;
+            self.archived_timeline.set(newest.unwrap_or(self.archived_timeline.get()));
+            Ok(())
+        };
+        tokio::try_join!(replay, search_archive)?;
+        self.stop_for_lowered_limits(&session).await
+    }
+
+    /// A promotion would log this server's old limits again. So it stops once the log has the lower
+    /// ones, and the agent starts it. That happens once for each position, so it cannot loop.
+    async fn stop_for_lowered_limits(&self, session: &Session) -> Result<()> {
+        let lowered = self.lowered_limits(session).await?;
+        if lowered.is_empty()
+            || limits_above(&lowered, &self.server.control_data().await?.limits).is_empty()
+        {
+            return Ok(());
+        }
+        let status = ServerStatus::query(session).await?;
+        ensure!(status.is_standby, "it is a primary");
+        if self.restarted_at_offset.replace(status.durable_offset) != status.durable_offset {
+            self.server.stop(STANDBY_STOP_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn streams_steadily(session: &Session) -> Result<bool> {
+    let is_streaming = "exists (select from pg_stat_wal_receiver where status = 'streaming')";
+    if !session.holds(is_streaming).await? {
+        return Ok(false);
+    }
+    sleep(STREAM_SETTLE_TIME).await;
+    session.holds(is_streaming).await
+}

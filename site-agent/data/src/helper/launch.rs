@@ -1,0 +1,208 @@
+//! Starts a server in its cgroup: as the distribution's unit (O6), a transient unit, or directly.
+
+use std::env::var;
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use nix::fcntl::{OFlag, open};
+use nix::libc;
+use nix::sys::signal::Signal;
+use nix::sys::stat::Mode;
+use nix::unistd::{setsid, write};
+use tierce_containment::{Cgroup, Registry, ReplicaContainment};
+use tierce_driver_api::ServiceUnit;
+use tierce_driver_protocol::{OWNER_ENV_VAR, SCAN_EXEMPTION_ENV_VAR};
+use tierce_sys::fs::AtomicWrite;
+use tierce_sys::process::ProgramRunner;
+
+use super::Helper;
+use super::processes::ServerMatcher;
+
+const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
+/// At shutdown the agent hands the ticket over first, and systemd stops the server after that.
+const SHUTDOWN_ORDER: &str = "Before=tierce-resources.target";
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(30);
+const LAUNCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Each question to systemd starts a process, so it comes only after this many polls.
+const POLLS_PER_FAILURE_CHECK: u32 = 40;
+
+/// Where the agent expects the server. A trial and an unprivileged agent have no such place.
+struct Placement {
+    replica: ReplicaContainment,
+    /// Only under systemd.
+    slice: Option<String>,
+}
+
+impl Placement {
+    fn from_environment() -> Option<Self> {
+        let registry = Registry::new(&var(OWNER_ENV_VAR).ok()?);
+        let replica = ReplicaContainment::for_ticket_store(registry, &var("TIERCE_TICKET").ok()?);
+        let slice = Path::new(RUNTIME_UNIT_DIR).is_dir().then(|| registry.slice_name(replica.id()));
+        Some(Self { replica, slice })
+    }
+
+    /// Returns `None` on a machine without cgroups.
+    fn prepare_cgroup(&self) -> Result<Option<Cgroup>> {
+        if let Some(slice) = &self.slice
+            && !self.replica.server_cgroup().is_ok_and(|cgroup| cgroup.path().ends_with(slice))
+        {
+            systemctl(&["start", slice])?;
+        }
+        let cgroup = self.replica.create_cgroup().ok();
+        // A promotion may restart a server that ran elsewhere. The lease must follow it (C7).
+        if let Some(armed) = self.replica.load_enrollment()
+            && cgroup.is_some()
+            && armed.cgroup != cgroup
+        {
+            self.replica.enforce_lease(&armed.tickets, cgroup.clone())?;
+        }
+        Ok(cgroup)
+    }
+}
+
+impl Helper {
+    /// Orders the shutdown of a unit that somebody else may have started.
+    pub(crate) fn adopt_unit(&self) -> Result<()> {
+        let has_systemd = Placement::from_environment().is_some_and(|p| p.slice.is_some());
+        match &self.profile.unit {
+            Some(unit) if has_systemd && self.is_server_running()? => {
+                install_drop_in(unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns false if there is no usable unit.
+    pub(super) fn start_unit(&self) -> Result<bool> {
+        let placement = Placement::from_environment();
+        let (Some(unit), Some(placement @ Placement { slice: Some(slice), .. })) =
+            (&self.profile.unit, &placement)
+        else {
+            return Ok(false);
+        };
+        let show = |property| systemctl(&["show", "--value", "-p", property, "--", &unit.name]);
+        if show("LoadState")? != "loaded" {
+            return Ok(false);
+        } else if self.is_server_running()? {
+            return Ok(true);
+        }
+        placement.prepare_cgroup()?;
+        let drop_in = format!(
+            "[Unit]\n{SHUTDOWN_ORDER}\nStartLimitIntervalSec=0\n\
+             [Service]\nSlice={slice}\nRestart=no\nOOMPolicy=continue\n{}\n",
+            unit.overrides.join("\n")
+        );
+        install_drop_in(unit, &drop_in)?;
+        // A start would do nothing if systemd has not noticed the end of the last server yet.
+        systemctl(&["restart", "--no-block", "--", &unit.name])?;
+        let result = self.wait_for_process(|| Ok(show("Job")?.is_empty()));
+        if result.is_err() {
+            systemctl(&["stop", "--no-block", "--", &unit.name])?;
+        }
+        result.map(|()| true)
+    }
+
+    /// Runs `/bin/sh` with the worker's arguments, as the store's user.
+    pub(super) fn start_program(&self, arguments: &[String]) -> Result<()> {
+        if self.is_server_running()? {
+            return Ok(());
+        }
+        let placement = Placement::from_environment();
+        let cgroup = placement.as_ref().map(Placement::prepare_cgroup).transpose()?.flatten();
+        match placement.and_then(|placement| placement.slice) {
+            Some(slice) => self.start_transient_unit(&slice, arguments),
+            None => self.spawn_daemon(cgroup.as_ref(), arguments),
+        }
+    }
+
+    fn start_transient_unit(&self, slice: &str, arguments: &[String]) -> Result<()> {
+        let now = tierce_sys::clock::boottime().as_micros();
+        let unit = format!("{}-{now}.service", slice.trim_end_matches(".slice"));
+        let signal = format!("KillSignal={}", self.profile.stop_signal.unwrap_or(Signal::SIGTERM));
+        let description = format!("Database in {}", self.profile.directory.display());
+        let mut command = Command::new("systemd-run");
+        command.args(["--quiet", "--collect", "--setenv=PATH", "--description", &description]);
+        command.args(["--unit", &unit, "--slice", slice, "--uid", &self.account.name]);
+        for property in
+            [SHUTDOWN_ORDER, &signal, "KillMode=mixed", "OOMPolicy=continue", "LimitNOFILE=65536"]
+        {
+            command.args(["-p", property]);
+        }
+        run_tool(command.arg("/bin/sh").args(arguments.iter().map(|a| a.replace('$', "$$"))))?;
+        self.wait_for_process(|| Ok(systemctl(&["is-active", &unit]).is_err()))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the server outlives the driver")]
+    fn spawn_daemon(&self, cgroup: Option<&Cgroup>, arguments: &[String]) -> Result<()> {
+        let mut command = Command::new("/bin/sh");
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        if cgroup.is_none() {
+            command.env_remove(SCAN_EXEMPTION_ENV_VAR);
+        }
+        let procs_file = cgroup.map(Cgroup::open_procs_file).transpose()?;
+        // SAFETY: the closure makes only system calls.
+        unsafe {
+            command.pre_exec(move || {
+                setsid()?;
+                // These two fail only if they would favour the server.
+                libc::setpriority(libc::PRIO_PROCESS, 0, 0);
+                let score = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty());
+                let _ = score.and_then(|score| write(score, b"0"));
+                procs_file
+                    .iter()
+                    .try_for_each(tierce_containment::CgroupProcsFile::add_current_process)
+            });
+        }
+        self.account.apply_to(&mut command);
+        let mut server = command.spawn().context("cannot start the server")?;
+        // A zombie would keep its pid file valid.
+        let reaper = std::thread::Builder::new().spawn(move || server.wait())?;
+        self.wait_for_process(|| Ok(reaper.is_finished()))
+    }
+
+    fn is_server_running(&self) -> Result<bool> {
+        Ok(!ServerMatcher::new(self, &self.profile.directory).find_all()?.is_empty())
+    }
+
+    /// The helper answers nothing else meanwhile, so a demotion cannot overlook a pending start. A
+    /// server that has ended is no error here: its driver finds the reason in the log.
+    fn wait_for_process(&self, has_ended: impl Fn() -> Result<bool>) -> Result<()> {
+        let start = Instant::now();
+        for poll in (1..=u32::MAX).take_while(|_| start.elapsed() < LAUNCH_TIMEOUT) {
+            std::thread::sleep(LAUNCH_POLL_INTERVAL);
+            if self.is_server_running()? || poll % POLLS_PER_FAILURE_CHECK == 0 && has_ended()? {
+                return Ok(());
+            }
+        }
+        bail!("no server has appeared in {}", self.profile.directory.display())
+    }
+}
+
+/// Leaves a drop-in alone if it begins with `content`.
+fn install_drop_in(unit: &ServiceUnit, content: &str) -> Result<()> {
+    ensure!(!unit.name.contains('/'), "{} is not the name of a unit", unit.name);
+    let directory = Path::new(RUNTIME_UNIT_DIR).join(format!("{}.d", unit.name));
+    let path = directory.join("tierce-data.conf");
+    if !fs::read_to_string(&path).is_ok_and(|present| present.starts_with(content)) {
+        fs::create_dir_all(directory)?;
+        AtomicWrite::volatile().keep_permissions().write(&path, content)?;
+        systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    }
+    Ok(())
+}
+
+fn systemctl(arguments: &[&str]) -> Result<String> {
+    run_tool(Command::new("systemctl").args(arguments))
+}
+
+fn run_tool(command: &mut Command) -> Result<String> {
+    // HOME names a folder of the store's user.
+    let output =
+        ProgramRunner::foreground(LAUNCH_TIMEOUT).blocking_output(command.env_remove("HOME"))?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

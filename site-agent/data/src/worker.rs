@@ -1,0 +1,243 @@
+//! Runs the actions of a driver in order, as the store's user.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use tierce_driver_api::{Driver, Host, Profile};
+use tierce_driver_protocol::{Action, Failure, Reply, Request, Response, StoreSpec, Urgency};
+use tierce_sys::clock::boottime;
+use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
+use tokio::sync::{Mutex, broadcast, oneshot};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::DriverConstructor;
+use crate::health::{StorageProbe, classify};
+
+/// A server that needs longer for an answer is busy.
+const BUSY_AFTER: Duration = Duration::from_secs(4);
+/// A slow observation goes on for this long, because a cancellation may cost the connection.
+const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An action cancels those of a lower priority, and waits for the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Background,
+    /// It must not delay the removal of a lost synchronous standby.
+    Preparation,
+    Ordinary,
+    PlannedDemotion,
+    EmergencyDemotion,
+}
+
+struct ActionQueue {
+    turn: Mutex<()>,
+    arrivals: broadcast::Sender<Priority>,
+}
+
+impl ActionQueue {
+    fn new() -> Self {
+        Self { turn: Mutex::new(()), arrivals: broadcast::Sender::new(64) }
+    }
+
+    /// Returns `None` if `action` was cancelled.
+    async fn run<T>(&self, priority: Priority, action: impl Future<Output = T>) -> Option<T> {
+        let _ = self.arrivals.send(priority);
+        let mut arrivals = self.arrivals.subscribe();
+        let preempted = async { while arrivals.recv().await.is_ok_and(|new| new <= priority) {} };
+        let in_turn = async {
+            let _turn = self.turn.lock().await;
+            action.await
+        };
+        tokio::select! {
+            biased;
+            () = preempted => None,
+            output = in_turn => Some(output),
+        }
+    }
+}
+
+pub(crate) struct Worker {
+    pub(crate) spec: StoreSpec,
+    pub(crate) may_be_primary: Cell<bool>,
+    pub(crate) last_health: Cell<StoreHealth>,
+    profile: Profile,
+    host: Host,
+    driver: Box<dyn Driver>,
+    actions: ActionQueue,
+    observation_turn: Mutex<()>,
+    storage: RefCell<StorageProbe>,
+    /// The start of the oldest observation after which the driver has not returned.
+    silent_since: Cell<Option<Instant>>,
+    /// When the latest demotion was issued, as time since boot.
+    last_demotion_at: Cell<Duration>,
+}
+
+impl Worker {
+    pub(crate) fn new(
+        spec: StoreSpec,
+        profile: Profile,
+        host: Host,
+        constructor: DriverConstructor,
+    ) -> Result<Rc<Self>> {
+        Ok(Rc::new(Self {
+            driver: constructor(spec.clone(), host.clone())?,
+            spec,
+            may_be_primary: Cell::new(false),
+            last_health: Cell::default(),
+            profile,
+            host,
+            actions: ActionQueue::new(),
+            observation_turn: Mutex::new(()),
+            storage: RefCell::default(),
+            silent_since: Cell::new(None),
+            last_demotion_at: Cell::default(),
+        }))
+    }
+
+    pub(crate) async fn execute(self: &Rc<Self>, request: &Request) -> Reply {
+        if request.action == Action::Demote(Urgency::Planned) && self.is_stalled() {
+            return Err(Failure::Stuck);
+        }
+        let deadline = Instant::now() + request.remaining_time();
+        let result = timeout_at(deadline, self.schedule(request, deadline)).await;
+        result.map_err(|_| Failure::TimedOut)?.map_err(|e| Failure::Failed(format!("{e:#}")))
+    }
+
+    async fn schedule(self: &Rc<Self>, request: &Request, deadline: Instant) -> Result<Response> {
+        let priority = match request.action {
+            Action::Observe => {
+                let patience = BUSY_AFTER.min(request.remaining_time() / 2);
+                return Ok(Response::Observation(Box::new(self.observe(patience).await?)));
+            }
+            Action::Reconcile => Priority::Background,
+            Action::Prepare => Priority::Preparation,
+            Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
+            Action::Demote(Urgency::Emergency) => Priority::EmergencyDemotion,
+            _ => Priority::Ordinary,
+        };
+        let is_demotion = priority > Priority::Ordinary;
+        if is_demotion {
+            self.last_demotion_at.update(|last| last.max(request.issued_at));
+        }
+        loop {
+            match self.actions.run(priority, self.dispatch(request, deadline)).await {
+                Some(result) => return result,
+                None if is_demotion => {}
+                None if priority == Priority::Background => return Ok(Response::Done),
+                None => bail!("a more urgent action has cancelled it"),
+            }
+        }
+    }
+
+    async fn dispatch(&self, request: &Request, deadline: Instant) -> Result<Response> {
+        let driver = &self.driver;
+        match &request.action {
+            Action::Check => return driver.check().await.map(Response::Problems),
+            Action::Detach => return driver.detach().await.map(Response::Detach),
+            Action::Rewind { source, shared_offset } => {
+                return driver.rewind(source, *shared_offset).await.map(Response::Saved);
+            }
+            Action::Seed(source) => return driver.seed(source).await.map(Response::Saved),
+            Action::Snapshot(target) => return driver.snapshot(target).await.map(Response::Paths),
+            Action::Reconcile => driver.reconcile().await?,
+            Action::Start => driver.start().await?,
+            Action::Restart => driver.restart().await?,
+            Action::Follow(upstream) => driver.follow(upstream).await?,
+            Action::Rename => driver.rename().await?,
+            Action::Elect => driver.elect().await?,
+            Action::Prepare => driver.prepare(deadline).await?,
+            Action::Synchronize(standbys) => driver.synchronize(standbys).await?,
+            Action::Limit { offset } => driver.limit(*offset).await?,
+            Action::Promote { timeline } => {
+                // An agent that was frozen can deliver its request after the guard's demotion.
+                let is_newer = request.issued_at > self.last_demotion_at.get();
+                ensure!(is_newer && boottime() < request.deadline, "the request is out of date");
+                self.may_be_primary.set(true);
+                driver.promote(*timeline).await?;
+            }
+            Action::Demote(urgency) => {
+                driver.demote(*urgency, deadline).await?;
+                self.may_be_primary.set(false);
+            }
+            Action::Observe | Action::ListProcesses | Action::Kill => {
+                bail!("it is not an action of the driver");
+            }
+        }
+        Ok(Response::Done)
+    }
+
+    /// A server that does not even refuse would finish no write either.
+    fn is_stalled(&self) -> bool {
+        let silence = self.silent_since.get().map_or(Duration::ZERO, |since| since.elapsed());
+        self.storage.borrow_mut().stall_time().max(silence) >= self.spec.stuck_timeout
+    }
+
+    /// Each caller gets an observation that began after its request, as D6 needs.
+    async fn observe(self: &Rc<Self>, patience: Duration) -> Result<StoreObservation> {
+        let (mut sender, answer) = oneshot::channel();
+        let worker = Rc::clone(self);
+        spawn_local(async move {
+            let _turn = tokio::select! {
+                turn = worker.observation_turn.lock() => turn,
+                () = sender.closed() => return,
+            };
+            worker.silent_since.update(|since| since.or(Some(Instant::now())));
+            if let Ok(result) = timeout(OBSERVATION_TIMEOUT, worker.driver.observe()).await {
+                worker.silent_since.set(None);
+                let _ = sender.send(result);
+            }
+        });
+        let result = if let Ok(Ok(result)) = timeout(patience, answer).await {
+            result
+        } else {
+            // The search for processes can hang on the same storage as the server.
+            match timeout(patience / 2, self.host.is_running(&self.profile.directory)).await {
+                Ok(Ok(false)) => Err(anyhow!("the driver does not answer")),
+                _ => Ok(StoreObservation { health: StoreHealth::Busy, ..Default::default() }),
+            }
+        };
+        let (role, reported) = result
+            .as_ref()
+            .map_or((CopyRole::Unknown, StoreHealth::Unknown), |seen| (seen.role, seen.health));
+        let health = classify(role, reported, self.is_stalled());
+        self.last_health.set(health);
+        if role != CopyRole::Unknown {
+            self.may_be_primary.set(role == CopyRole::Primary);
+        }
+        let volumes = [std::slice::from_ref(&self.profile.directory), &self.profile.extra_storage];
+        self.storage.borrow_mut().start_if_due(volumes.concat(), health == StoreHealth::Down);
+        let observation =
+            if health == StoreHealth::Stuck { result.unwrap_or_default() } else { result? };
+        Ok(StoreObservation { health, ..observation })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Priority::{Background, EmergencyDemotion, Ordinary, PlannedDemotion};
+    use super::*;
+
+    #[tokio::test]
+    async fn an_action_cancels_lower_priorities_and_waits_for_the_others() {
+        for (first, second, completes) in [
+            (Background, Ordinary, false),
+            (Ordinary, Ordinary, true),
+            (Ordinary, PlannedDemotion, false),
+            (PlannedDemotion, EmergencyDemotion, false),
+            (EmergencyDemotion, EmergencyDemotion, true),
+            (EmergencyDemotion, Ordinary, true),
+        ] {
+            let (queue, is_done) = (ActionQueue::new(), Cell::new(false));
+            let slow = async {
+                tokio::task::yield_now().await;
+                is_done.set(true);
+            };
+            let outputs =
+                tokio::join!(queue.run(first, slow), queue.run(second, async { is_done.get() }));
+            assert_eq!(outputs, (completes.then_some(()), Some(completes)), "{first:?} {second:?}");
+        }
+    }
+}

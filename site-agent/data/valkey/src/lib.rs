@@ -1,0 +1,342 @@
+//! The data driver for Valkey and Redis.
+
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
+mod replication;
+mod session;
+mod settings;
+mod setup;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use redis::Cmd;
+use tierce_driver_api::tools::{blocking, is_same_file, run, wait_until, write_file};
+use tierce_driver_api::{
+    Context as _, DetachOutcome, Driver, Host, Peer, Profile, Result, SavedData, StoreSpec,
+    Urgency, async_trait, bail, ensure,
+};
+use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
+use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
+pub use crate::setup::set_up;
+use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, library_source};
+
+/// With this, a standby that is promoted by hand refuses all writes.
+const BLOCK_WRITES: &str = "CONFIG SET min-replicas-to-write 999 min-replicas-max-lag 10";
+const KEEP_BACKLOG: &str = "CONFIG SET repl-backlog-ttl 0 repl-diskless-sync-delay 0";
+
+fn detach_commands() -> Vec<Cmd> {
+    vec![
+        command(FOLLOW_NOBODY, &[]),
+        command(BLOCK_WRITES, &["replica-read-only", "yes", "masteruser", ""]),
+    ]
+}
+
+pub struct Valkey {
+    spec: StoreSpec,
+    settings: Settings,
+    host: Host,
+    session: Mutex<Option<Session>>,
+}
+
+impl Valkey {
+    async fn password(&self) -> Result<String> {
+        let text = self.host.read_secret(&self.settings.password_file).await.unwrap_or_default();
+        let password = text.lines().next().map(str::trim).filter(|line| !line.is_empty());
+        password
+            .map(str::to_owned)
+            .context("params.password-file must name a file with the password, in a folder of root")
+    }
+
+    /// Reads the local server's status, and reconnects if it must. Commands on the returned session
+    /// reach only the process that the status describes.
+    async fn query_local(&self) -> Result<(Session, ServerStatus)> {
+        // Waiting for this lock costs nothing, because the server answers in order anyway.
+        let mut kept = self.session.lock().await;
+        if let Some(session) = kept.clone() {
+            match session.status().await {
+                Ok(status) => return Ok((session, status)),
+                Err(error) if is_running_script(&error) => return Err(error),
+                Err(_) => *kept = None,
+            }
+        }
+        let (address, config) = (self.settings.local_address(), &self.settings.config_file);
+        let password = self.password().await?;
+        let session = Session::connect(&address, Some(&password)).await.context(address.clone())?;
+        let status = session.status().await?;
+        ensure!(
+            is_same_file(&status.config_file, config),
+            "the server at {address} was not started with {}",
+            config.display()
+        );
+        *kept = Some(session.clone());
+        Ok((session, status))
+    }
+
+    async fn query_standby(&self) -> Result<(Session, ServerStatus)> {
+        let (session, status) = self.query_local().await?;
+        ensure!(status.role == CopyRole::Standby, "its state is {}", status.role);
+        Ok((session, status))
+    }
+
+    async fn is_running(&self) -> Result<bool> {
+        self.host.is_running(&self.settings.directory).await
+    }
+
+    fn record_path(&self) -> PathBuf {
+        self.settings.directory.join("tierce/primary")
+    }
+
+    async fn read_record(&self) -> Result<Option<PrimaryRecord>> {
+        let path = self.record_path();
+        blocking(move || match fs::read(&path) {
+            Ok(bytes) => Ok(Some(PrimaryRecord::parse(&String::from_utf8_lossy(&bytes)))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).context(path.display().to_string()),
+        })
+        .await
+    }
+
+    /// Appends, because a write that a slow disk delays must not replace a newer record.
+    async fn record_final_offset(&self, session: &Session) -> Result<()> {
+        let (status, path) = (session.status().await?, self.record_path());
+        if self.read_record().await?.is_some_and(|record| record.describes(&status)) {
+            let open = move || fs::File::options().append(true).open(path);
+            blocking(move || Ok(writeln!(open()?, "{}", status.offset)?)).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_config(&self) -> Result<String> {
+        let path = self.settings.config_file.clone();
+        blocking(move || fs::read_to_string(&path).context(path.display().to_string())).await
+    }
+
+    async fn check_files(&self) -> Result<()> {
+        self.password().await?;
+        ensure!(
+            starts_as_standby(&self.read_config().await?),
+            "a restart can make it a primary; add this line to {}: {FOLLOW_NOBODY}",
+            self.settings.config_file.display()
+        );
+        Ok(())
+    }
+
+    /// Fetches a snapshot as a replica would, which the client library cannot do.
+    async fn download(&self, option: &str, target: &Path) -> Result<()> {
+        let mut cli = Command::new(self.settings.program("cli"));
+        cli.env("REDISCLI_AUTH", self.password().await?);
+        run(cli.args(["-p", &self.settings.port.to_string(), option]).arg(target)).await.map(drop)
+    }
+}
+
+#[async_trait(?Send)]
+impl Driver for Valkey {
+    fn profile(spec: &StoreSpec) -> Result<Profile> {
+        let settings = Settings::parse(&spec.driver, &spec.params)?;
+        Ok(Profile {
+            unit: settings.service_unit(),
+            user: settings.user,
+            directory: settings.directory,
+            process_names: &["redis-server", "valkey-server"],
+            directory_option: "--dir ",
+            secret_files: vec![settings.password_file],
+            ..Profile::default()
+        })
+    }
+
+    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+        let settings = Settings::parse(&spec.driver, &spec.params)?;
+        Ok(Self { spec, settings, host, session: Mutex::default() })
+    }
+
+    async fn observe(&self) -> Result<StoreObservation> {
+        let mut observation = StoreObservation::default();
+        match self.query_local().await {
+            Ok((_, status)) => {
+                observation = status.to_observation(self.read_record().await?.as_ref());
+                if let Err(error) = self.check_files().await {
+                    observation.problem = Some(format!("{error:#}"));
+                }
+            }
+            Err(error) if is_busy(&error) => observation.health = StoreHealth::Busy,
+            Err(error) if is_not_listening(&error) && !self.is_running().await? => {
+                let directory = &self.settings.directory;
+                ensure!(
+                    directory.is_dir(),
+                    "{} does not exist; for a new standby, create it empty",
+                    directory.display()
+                );
+                observation.role = CopyRole::Stopped;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(observation)
+    }
+
+    async fn check(&self) -> Result<Vec<String>> {
+        let mut errors = Vec::from_iter(self.check_files().await.err());
+        let addresses = self.spec.addresses.values();
+        errors.extend(addresses.filter_map(|address| replication::split_address(address).err()));
+        let mut problems: Vec<_> = errors.iter().map(|error| format!("{error:#}")).collect();
+        match self.query_local().await {
+            Ok((_, status)) => problems.extend(status.unsupported_reason.map(str::to_owned)),
+            Err(error) if is_not_listening(&error) || is_busy(&error) => {}
+            Err(error) => problems.push(format!("{error:#}")),
+        }
+        problems.dedup();
+        Ok(problems)
+    }
+
+    /// Leaves `replica-read-only` alone, because it is the only trace of writes on a standby.
+    async fn reconcile(&self) -> Result<()> {
+        let (session, status) = self.query_local().await?;
+        if !status.keeps_backlog {
+            session.send(&[command(KEEP_BACKLOG, &[])]).await?;
+        }
+        if status.role != CopyRole::Primary && !status.is_write_blocked {
+            session.send(&[command(BLOCK_WRITES, &[])]).await?;
+        }
+        let config = self.read_config().await?;
+        if !starts_as_standby(&config) {
+            let path = self.settings.config_file.canonicalize()?;
+            write_file(&path, restore_boot_rule(&config)).await?;
+        }
+        Ok(())
+    }
+
+    async fn start(&self) -> Result<()> {
+        if self.is_running().await? {
+            return Ok(());
+        }
+        let mut server = Command::new(self.settings.program("server"));
+        // Without cgroups, the guard spares a demoted server only if it has this variable.
+        server.args(self.settings.server_arguments("no")).env("TIERCE_IN_MEMORY", "1");
+        let log = self.settings.directory.join("tierce.log");
+        self.host.start_server(server, &log).await?;
+        let answers = async || Ok(self.query_local().await.is_ok());
+        if !wait_until(Duration::from_secs(3), answers).await? {
+            ensure!(
+                self.is_running().await?,
+                "it does not start; see its log, its journal or {}",
+                log.display()
+            );
+            self.query_local().await?;
+        }
+        Ok(())
+    }
+
+    async fn restart(&self) -> Result<()> {
+        self.restart_standby().await
+    }
+
+    async fn follow(&self, upstream: &Peer) -> Result<()> {
+        self.start_following(upstream).await
+    }
+
+    /// A replica applies each command as it arrives, so there is nothing to wait for.
+    async fn detach(&self) -> Result<DetachOutcome> {
+        let (session, status) = self.query_local().await?;
+        ensure!(status.role != CopyRole::Primary, "it is a primary");
+        session.send(&detach_commands()).await?;
+        Ok(DetachOutcome::Detached)
+    }
+
+    async fn promote(&self, timeline: u32) -> Result<()> {
+        let (session, status) = self.query_standby().await?;
+        let (system_id, fork) = status.locate(self.read_record().await?.as_ref());
+        let directory = self.settings.directory.clone();
+        blocking(move || {
+            fs::create_dir_all(directory.join("tierce"))?;
+            Ok(tierce_sys::fs::sync_dir(&directory)?)
+        })
+        .await?;
+        let record = format!("{} {system_id} {timeline}\n", status.run_id);
+        write_file(&self.record_path(), record).await?;
+        let preparation = [
+            command(KEEP_BACKLOG, &[]),
+            command(BLOCK_WRITES, &["replica-read-only", "yes"]),
+            command("ACL DELUSER", &[&format!("tierce-{}", self.spec.local_copy)]),
+        ];
+        session.send(&preparation).await?;
+        if !status.has_backlog {
+            // A server that has had no primary since its start creates it for its first replica.
+            session.send(&[command("REPLICAOF NO ONE", &[])]).await?;
+            let download = self.download("--functions-rdb", Path::new("-")).await;
+            download.context("it does not create a replication backlog")?;
+        }
+        let library = library_source(&TimelineMarker { system_id, timeline, fork }.encode());
+        // A server whose memory is full would refuse the function.
+        let promotion = [
+            command("REPLICAOF NO ONE", &[]),
+            command("CONFIG SET min-replicas-to-write 0 maxmemory 0", &[]),
+            command("FUNCTION LOAD REPLACE", &[&library]),
+            command("CONFIG SET maxmemory", &[&status.max_memory.to_string()]),
+        ];
+        session.send(&promotion).await
+    }
+
+    /// The server becomes a replica, and keeps its data in memory. Its standbys stay connected, so
+    /// they receive the rest of the stream.
+    async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
+        const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+        let mut commands = detach_commands();
+        commands.extend(["normal", "pubsub"].map(|kind| command("CLIENT KILL TYPE", &[kind])));
+        let session = loop {
+            let error = match self.query_local().await {
+                Ok((_, status)) if status.role != CopyRole::Primary => return Ok(()),
+                Ok((session, _)) => match session.send(&commands).await {
+                    Ok(()) => break session,
+                    Err(error) => error,
+                },
+                Err(_) if !self.is_running().await? => return Ok(()),
+                Err(error) => error,
+            };
+            let may_recover = is_busy(&error) || is_not_listening(&error);
+            if !may_recover || Instant::now() + 2 * RETRY_INTERVAL > deadline {
+                bail!(error);
+            }
+            if let Some(session) = &*self.session.lock().await {
+                // The server refuses both for a script that has written.
+                let kills = ["SCRIPT KILL", "FUNCTION KILL"].map(|words| command(words, &[]));
+                let _ = session.send(&kills).await;
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        // If this fails, the copy is on timeline 0 after its next start.
+        let limit = (deadline - Instant::now()).min(Duration::from_secs(1)) / 4;
+        let _ = timeout(limit, self.record_final_offset(&session)).await;
+        Ok(())
+    }
+
+    /// The store has no log to undo.
+    async fn rewind(&self, source: &Peer, _shared_offset: u64) -> Result<SavedData> {
+        self.seed(source).await
+    }
+
+    async fn seed(&self, source: &Peer) -> Result<SavedData> {
+        Ok(SavedData { path: self.replace_copy(source).await?, transactions: None })
+    }
+
+    async fn snapshot(&self, target: &Path) -> Result<Vec<PathBuf>> {
+        let (session, _) = self.query_local().await?;
+        let copy = target.join(self.settings.directory.strip_prefix("/")?);
+        fs::DirBuilder::new().recursive(true).mode(0o750).create(&copy)?;
+        let snapshot = copy.join(session.parameter("dbfilename").await?);
+        self.download("--rdb", &snapshot).await?;
+        // With `appendonly`, the server ignores a snapshot, but accepts it as an AOF of one file.
+        fs::hard_link(snapshot, copy.join(session.parameter("appendfilename").await?))?;
+        Ok(vec![self.settings.directory.clone()])
+    }
+}

@@ -1,0 +1,90 @@
+use std::collections::BTreeMap;
+
+use tierce_tests::fuzz;
+use tierce_ticket::data::{CopyRole, Position, StoreHealth, StoreObservation};
+
+use crate::settings::{restore_boot_rule, starts_as_standby};
+use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker};
+
+const INFO: &str = "role:slave run_id:aa master_replid:bb master_repl_offset:500 loading:0 \
+    repl_backlog_active:1 number_of_libraries:1 sync_full:0 maxmemory:0 maxclients:10 \
+    connected_clients:1 connected_slaves:1";
+const MARKER: &str = "tierce cc 3 2 100";
+
+fn observe(changes: &str, marker: &str, record: Option<&str>) -> StoreObservation {
+    let info = format!("{INFO} {changes}").replace(' ', "\r\n");
+    let status = ServerStatus::parse(&info, marker, &BTreeMap::new()).unwrap();
+    status.to_observation(record.map(PrimaryRecord::parse).as_ref())
+}
+
+#[test]
+fn copy_with_unknown_writes_is_on_timeline_zero() {
+    for (case, changes, marker, record, expected) in [
+        ("standby", "", MARKER, None, ("cc", 3, 500)),
+        ("never promoted", "", "", None, ("bb", 1, 500)),
+        ("forged function", "", "tierce cc 3 2 100\nrole:master", None, ("bb", 1, 500)),
+        ("code as an id", "", "tierce '..x..' 3 2 100", None, ("bb", 1, 500)),
+        ("loaded from the AOF", "master_repl_offset:0", MARKER, None, ("cc", 0, 0)),
+        ("promoted by hand", "role:master", MARKER, None, ("cc", 0, 0)),
+        ("primary", "role:master", MARKER, Some("aa cc 3"), ("cc", 3, 500)),
+        ("function flushed", "role:master", "", Some("aa cc 3"), ("cc", 3, 500)),
+        ("no backlog", "role:master repl_backlog_active:0", MARKER, Some("aa cc 3"), ("cc", 0, 0)),
+        ("crashed primary", "", MARKER, Some("99 cc 3"), ("cc", 0, 0)),
+        ("saved after the demotion", "", MARKER, Some("99 cc 3\n500"), ("cc", 3, 500)),
+        ("saved before the demotion", "", MARKER, Some("99 cc 3\n501"), ("cc", 0, 0)),
+        ("damaged record", "", MARKER, Some(""), ("cc", 0, 0)),
+    ] {
+        let observation = observe(changes, marker, record);
+        let Position { timeline, offset } = observation.position.unwrap();
+        assert_eq!((observation.system_id.as_str(), timeline, offset), expected, "{case}");
+    }
+}
+
+#[test]
+fn role_and_health_are_independent() {
+    for (changes, role, health) in [
+        ("role:master connected_clients:9", CopyRole::Primary, StoreHealth::Busy),
+        ("role:master loading:1", CopyRole::Primary, StoreHealth::Serving),
+        ("loading:1", CopyRole::Starting, StoreHealth::Serving),
+        ("number_of_libraries:0", CopyRole::Empty, StoreHealth::Serving),
+        ("number_of_libraries:0 db3:keys=1", CopyRole::Standby, StoreHealth::Serving),
+    ] {
+        let observation = observe(changes, MARKER, None);
+        assert_eq!((observation.role, observation.health), (role, health), "{changes}");
+    }
+}
+
+#[test]
+fn copy_beyond_the_fork_may_not_follow() {
+    let marker = TimelineMarker::parse(MARKER).unwrap();
+    for (timeline, offset, expected) in
+        [(3, 900, true), (2, 100, true), (2, 101, false), (1, 50, true), (4, 0, false)]
+    {
+        assert_eq!(marker.descends_from(Position { timeline, offset }), expected);
+    }
+}
+
+#[test]
+fn rewritten_file_loses_its_role() {
+    let config = "replicaof 127.0.0.1 0\nport 1\nSLAVEOF a 1\nmasteruser x\nuser tierce-a on\n";
+    assert!(!starts_as_standby(config));
+    assert_eq!(restore_boot_rule(config), "port 1\nreplicaof 127.0.0.1 0\n");
+}
+
+#[test]
+fn fuzzed_answers_never_put_code_into_the_system_id() {
+    let samples = [format!("{MARKER}|aa cc 3\n500|{}", INFO.replace(' ', "\n")).into_bytes()];
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for input in fuzz::raw_and_mutated(&samples, bytes) {
+            let text = String::from_utf8_lossy(&input);
+            assert!(starts_as_standby(&restore_boot_rule(&text)));
+            let parts: Vec<_> = text.splitn(3, '|').collect();
+            if let [marker, record, info] = parts[..]
+                && let Ok(status) = ServerStatus::parse(info, marker, &BTreeMap::new())
+            {
+                let observation = status.to_observation(Some(&PrimaryRecord::parse(record)));
+                assert!(observation.system_id.bytes().all(|byte| byte.is_ascii_hexdigit()));
+            }
+        }
+    });
+}

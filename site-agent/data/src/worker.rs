@@ -20,6 +20,8 @@ use crate::health::{StorageProbe, classify};
 const BUSY_AFTER: Duration = Duration::from_secs(4);
 /// A slow observation goes on for this long, because a cancellation may cost the connection.
 const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Enough for a demotion that needs no disk.
+const STUCK_DEMOTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An action cancels those of a lower priority, and waits for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +101,11 @@ impl Worker {
 
     pub(crate) async fn execute(self: &Rc<Self>, request: &Request) -> Reply {
         if request.action == Action::Demote(Urgency::Planned) && self.is_stalled() {
-            return Err(Failure::Stuck);
+            // Root answers `Stuck` with a kill, which loses what a store has only in memory (O3).
+            let deadline =
+                Instant::now() + STUCK_DEMOTION_TIMEOUT.min(request.remaining_time() / 2);
+            let result = timeout_at(deadline, self.schedule(request, deadline)).await;
+            return result.ok().and_then(Result::ok).ok_or(Failure::Stuck);
         }
         let deadline = Instant::now() + request.remaining_time();
         let result = timeout_at(deadline, self.schedule(request, deadline)).await;
@@ -159,7 +165,9 @@ impl Worker {
                 driver.promote(*timeline).await?;
             }
             Action::Demote(urgency) => {
-                driver.demote(*urgency, deadline).await?;
+                // A planned demotion may do optional work on the disk.
+                let urgency = if self.is_stalled() { Urgency::Emergency } else { *urgency };
+                driver.demote(urgency, deadline).await?;
                 self.may_be_primary.set(false);
             }
             Action::Observe | Action::ListProcesses | Action::Kill => {

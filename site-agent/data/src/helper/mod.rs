@@ -36,11 +36,26 @@ impl Helper {
         }
         let matcher = ServerMatcher::new(self, &self.profile.directory);
         let result = match request.action {
-            Action::ListProcesses => matcher.find_all().map(Response::Processes),
-            Action::Kill => matcher.kill_all(request.deadline).map(|()| Response::Done),
+            Action::ListProcesses => matcher.find_in_directory().map(Response::Processes),
+            Action::Kill => self.kill_server(&matcher, request).map(|()| Response::Done),
             _ => Err(anyhow!("it is not an action of root")),
         };
         result.map_err(|error| Failure::Failed(format!("{error:#}")))
+    }
+
+    /// Patroni restarts a killed server, so the kill is a proof only if that yields a standby.
+    fn kill_server(&self, matcher: &ServerMatcher<'_>, request: &Request) -> Result<()> {
+        matcher.kill_all(request.deadline)?;
+        if request.store.driver == "patroni" {
+            let has_file = |name: &str| self.profile.directory.join(name).try_exists();
+            ensure!(
+                has_file("standby.signal")? || !has_file("global/pg_control")?,
+                "standby.signal is missing, so Patroni may restart the server as a primary"
+            );
+            // A server may have started before the file appeared.
+            matcher.kill_all(request.deadline)?;
+        }
+        Ok(())
     }
 
     /// Returns when the worker hangs up, or sends anything but a request.

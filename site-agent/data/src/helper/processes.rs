@@ -35,6 +35,14 @@ impl<'a> ServerMatcher<'a> {
         Ok(pids)
     }
 
+    /// Leaves out what matches only by its arguments, so that an imitation cannot draw the egress
+    /// rule to another cgroup (C7).
+    pub(super) fn find_in_directory(&self) -> Result<Vec<i32>> {
+        let mut pids = self.find_all()?;
+        pids.retain(|pid| is_same_file(*pid, "cwd", self.directory) == Some(true));
+        Ok(pids)
+    }
+
     /// All processes of a server work in its data directory. If that was moved or deleted, the
     /// first one still has its name as an argument.
     pub(super) fn matches(&self, pid: i32) -> bool {

@@ -175,6 +175,11 @@ impl Observer {
         if admits_no_writer(server) {
             return Ok(with_role(CopyRole::Starting));
         }
+        if server.lock_file().is_some_and(|lock| lock.status == PostmasterStatus::Stopping) {
+            // A smart shutdown waits until every session has ended.
+            self.session.take();
+            self.wal_sender.take();
+        }
         let mut result = self.query(server).await;
         if result.as_ref().is_err_and(|error| !error.is::<Refused>()) {
             // The server may have ended the kept session.

@@ -121,6 +121,8 @@ impl Postgresql {
         for name in limits_above(&self.operator_configuration()?.limits(), &control.limits).keys() {
             command.arg("-c").arg(format!("{name}={}", control.limits[name]));
         }
+        // After a crash in this step, a start by hand yields a primary.
+        self.server.forbid_commits().await?;
         remove_file(&self.server.directory.join("standby.signal")).await?;
         run(command.arg("template1")).await.map(drop)
     }

@@ -188,7 +188,8 @@ async fn save_and_clear(server: &LocalServer) -> Result<Option<PathBuf>> {
     // After an interruption, the next seed must still find the settings and each volume with files.
     for volume in volumes.iter().rev() {
         for entry in volume.content(version)? {
-            if !(is_config_file(&entry) || is_wal_link(&entry) || entry.ends_with("PG_VERSION")) {
+            let is_marker = matches!(file_name(&entry), "PG_VERSION" | "standby.signal");
+            if !(is_config_file(&entry) || is_wal_link(&entry) || is_marker) {
                 FileChange::Remove(entry).apply()?;
             }
         }
@@ -250,17 +251,21 @@ async fn install(server: &LocalServer, staged: &[StagedVolume]) -> Result<()> {
             replace_symlink(&target.path, &new_data.join(link))?;
         }
     }
+    // No server starts without this folder, so it comes after `standby.signal` and all data.
+    let global = new_data.join("global");
     for StagedVolume { target, path } in staged {
         let folder = if target.kind == VolumeKind::Data { &server.directory } else { &target.path };
         for entry in list_entries(path)? {
             let destination = folder.join(entry.strip_prefix(path)?);
             // A readable `lost+found` comes along from a primary on a mount point.
-            if !entry.ends_with("lost+found") {
+            if entry != global && !entry.ends_with("lost+found") {
                 rename_durably(&entry, &destination)
                     .with_context(|| destination.display().to_string())?;
             }
         }
     }
+    let destination = server.directory.join("global");
+    rename_durably(&global, &destination).with_context(|| destination.display().to_string())?;
     Ok(())
 }
 

@@ -82,7 +82,7 @@ async fn plan_same_access(old: &Installation, new: &Installation) -> Result<Vec<
 
 /// `pg_upgrade` refuses a standby. Single-user mode ends the recovery without admitting a client.
 async fn convert(old: &Installation, new: &Installation) -> Result<()> {
-    std::fs::remove_file(old.server.directory.join("standby.signal"))?;
+    crate::server::remove_file(&old.server.directory.join("standby.signal")).await?;
     let mut command = old.server.command("postgres");
     command.args(["--single", "-D"]).arg(&old.server.directory);
     command.arg(format!("--config-file={}", old.config_file.display())).arg("template1");

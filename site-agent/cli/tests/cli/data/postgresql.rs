@@ -103,6 +103,17 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     let search =
         format!("! grep -F {} $DATA/*.conf $DATA/*.opts", names.split('"').nth(1).unwrap());
     scenario.run_shell(ROME, &search).unwrap();
+
+    // A smart shutdown ends once the clients have left, because the observer leaves too.
+    let standby = || scenario.run_shell(ROME, "head -n 1 $DATA/postmaster.pid").ok();
+    let pid = standby().unwrap();
+    let shutdown = format!(
+        "copy (select where false) to program 'kill -TERM {pid}'; select pg_sleep(0.3);
+         select pg_terminate_backend(pid) from pg_stat_activity
+         where application_name = 'psql' and pid <> pg_backend_pid()"
+    );
+    scenario.run_database_statement(ROME, &shutdown);
+    scenario.wait_until(ROME, "a new standby", || standby().filter(|new| *new != pid));
     scenario.wait_for_acked_writes(PARIS);
 }
 

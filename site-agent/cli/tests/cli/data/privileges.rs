@@ -126,13 +126,13 @@ fn postgresql_driver_allows_no_escalation_to_root_or_superuser() {
     scenario.run_database_statement(PARIS, "drop role app");
 
     // `PG_VERSION` redirects to planted programs, and the settings file links to a file that only
-    // root can read. The smart shutdown ends only if the observer closes its sessions.
+    // root can read.
     let plant = format!(
         "set -e; cd $DATA; mkdir /run/bin; cp -p PG_VERSION postgresql.auto.conf /run
          printf '#!/bin/sh\\n>{}' >/run/bin/tail; chmod 755 /run/bin/tail
          echo $(cat /run/PG_VERSION)/../../../../run >PG_VERSION
          umask 077; echo '# private' >/run/private; ln -sf /run/private postgresql.auto.conf
-         kill -TERM $(head -n 1 postmaster.pid)",
+         kill -INT $(head -n 1 postmaster.pid)",
         marker.display()
     );
     scenario.run_shell(ROME, &plant).unwrap();

@@ -84,6 +84,11 @@ fn major_upgrade_keeps_each_write_and_survives_a_failed_conversion() {
         scenario.wait_for_acked_writes(PARIS);
     };
     upgrade(ROME, "", "the primary's machine first");
+    // The fixture has created its table in single-user mode.
+    upgrade(PARIS, "--no-data-checksums", "would lose the rows of public.t");
+    let recreate = "alter table t rename to old; create table t (like old including all);
+        insert into t table old; drop table old";
+    scenario.run_database_statement(PARIS, recreate);
     upgrade(PARIS, "--data-checksums", "does not use data checksums");
     // This passes the check, and fails in the middle of the conversion.
     let undeletable = "--no-data-checksums && mkdir -p $DATA-new/pg_xact/of/root";

@@ -14,6 +14,7 @@ use super::assume_user;
 use super::installation::{
     Change, Installation, is_running, plan_file, read_or_empty, require_unused, stop_server,
 };
+use crate::control::LockFile;
 
 /// Plans the upgrade, and carries it out if the request says so. Both servers are then stopped.
 ///
@@ -58,11 +59,32 @@ pub async fn upgrade(request: &UpgradeRequest) -> Result<SetupPlan> {
         }
     } else if request.is_source {
         let lock = old.server.lock_file().context("the old server does not run")?;
+        require_transferable_tables(&old, &lock).await?;
         let mut check = upgrade_command(&old, &new).await?;
         check.args(["--check", "--old-port", &lock.port.to_string()]);
         run_pg_upgrade(&mut check).await?;
     }
     Ok(plan)
+}
+
+/// A table that was created in single-user mode can have a system object's id. `pg_upgrade` then
+/// silently leaves its rows behind.
+async fn require_transferable_tables(old: &Installation, lock: &LockFile) -> Result<()> {
+    const TABLES: &str = "select oid::regclass from pg_class
+        where oid < 16384 and relkind in ('r', 'm')
+        and relnamespace::regnamespace::text not in ('pg_catalog', 'information_schema')";
+    let query = async |database: &str, sql: &str| {
+        let mut psql = old.server.command("psql");
+        psql.env("PGDATABASE", database).env("PGOPTIONS", "-c search_path=pg_catalog");
+        run(psql.args(["-h", &lock.socket_dir, "-p", &lock.port.to_string(), "-AtXwc", sql])).await
+    };
+    let databases = query("postgres", "select datname from pg_database where datallowconn").await?;
+    for database in databases.lines() {
+        if let Some(table) = query(database, TABLES).await?.lines().next() {
+            bail!("pg_upgrade would lose the rows of {table} in {database}; recreate that table");
+        }
+    }
+    Ok(())
 }
 
 /// Clients and the other copies must reach the new server like the old one.

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tierce_ticket::command::{Command, CommandOutcome};
-use tierce_ticket::data::{DataEvent, Loss, TimelineFork};
+use tierce_ticket::data::{DataEvent, DataOp, Loss, TimelineFork};
 use tierce_ticket::ids::{LogIndex, RequestId};
 use tierce_ticket::registry::RegistryEvent;
 
@@ -28,6 +28,7 @@ pub struct HistoryChecker {
 struct PendingRequest {
     submitted_at: u64,
     is_read: bool,
+    may_skip_ledger: bool,
 }
 
 impl HistoryChecker {
@@ -54,7 +55,10 @@ impl HistoryChecker {
         // A redundant admission or removal appends no entry, so both are checked as reads.
         let is_read =
             matches!(command, Command::Read | Command::Admit { .. } | Command::Remove { .. });
-        self.pending_requests.insert(request, PendingRequest { submitted_at: now, is_read });
+        let may_skip_ledger = matches!(command, Command::Data { op, .. }
+            if matches!(&**op, DataOp::Report { stamp, .. } if stamp.may_skip_ledger));
+        self.pending_requests
+            .insert(request, PendingRequest { submitted_at: now, is_read, may_skip_ledger });
     }
 
     /// Panics if the outcome violates linearizability.
@@ -64,6 +68,9 @@ impl HistoryChecker {
         else {
             return;
         };
+        if pending.may_skip_ledger && now == pending.submitted_at {
+            return; // the report went to the voters' memory, and has no entry (D9)
+        }
         let before = self.completed_requests.partition_point(|(at, _)| *at < pending.submitted_at);
         let newest =
             self.completed_requests[..before].iter().map(|(_, i)| *i).max().unwrap_or_default();

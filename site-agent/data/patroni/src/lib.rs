@@ -423,7 +423,13 @@ impl Driver for Patroni {
 
     /// The stop also voids the permit of a cancelled promotion.
     async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
-        self.server().demote(deadline.saturating_duration_since(Instant::now())).await
+        let server = self.server();
+        server.demote(deadline.saturating_duration_since(Instant::now())).await?;
+        ensure!(
+            server.is_marked_standby() || !server.directory.join("global/pg_control").exists(),
+            "standby.signal is missing, so Patroni may restart the server as a primary"
+        );
+        Ok(())
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {

@@ -115,7 +115,7 @@ impl LocalServer {
         self.connect_as(SessionKind::WalSender).await?.timeline().await
     }
 
-    pub(crate) fn is_marked_standby(&self) -> bool {
+    pub fn is_marked_standby(&self) -> bool {
         self.directory.join("standby.signal").exists()
     }
 

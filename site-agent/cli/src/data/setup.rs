@@ -318,7 +318,9 @@ impl Setup<'_> {
         }
         if procedure.fetch_ticket()?.site.is_none() {
             let copy = procedure.wait_for_copy(source, None, |copy| {
-                matches!(copy.state, CopyState::Standby | CopyState::Primary)
+                // Without a holder, a primary is the original server, which the agent will demote.
+                let is_held = || procedure.fetch_ticket().is_ok_and(|ticket| ticket.site.is_some());
+                copy.state == CopyState::Standby || copy.state == CopyState::Primary && is_held()
             })?;
             // Only before the first promotion does a standby have no lag.
             if copy.state == CopyState::Standby && copy.lag.is_none() {

@@ -16,7 +16,10 @@ use crate::parts::{
 };
 use crate::process::{is_installed, parse_command, stdout_if_success};
 use crate::runner::{self, Part, PartAction, PartRunner};
-use crate::setup::{BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES};
+use crate::setup::{
+    BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES, MUTANTS_CARGO_ARGS,
+    cargo_release_command,
+};
 use crate::{commands, nextest};
 
 #[derive(Debug, clap::Args)]
@@ -198,6 +201,10 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     }),
     long_job("sim-budgets", "simulates faults that must stop no service", |cx| {
         run_with_seed(cx, "tierce-sim --hours 0.25 --faults 40 --within-budgets --from")
+    }),
+    long_job("rule-mutants", "breaks each rule once, and expects a test to notice", |cx| {
+        cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
+        cx.run_release_binaries(&["tierce-mutants"])
     }),
     long_job("model-small", "explores all small scopes completely", |cx| {
         cx.run_release_binaries(&["tierce-model"])

@@ -52,13 +52,7 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
         (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS]),
         (
             Lane::Idle,
-            &[
-                &BUILD_TESTS,
-                &VIRTUAL_TIME_TESTS,
-                &CLIPPY,
-                &RUSTDOC_CHECK,
-                &SIM_MODEL_AND_MUTANT_CHECKS,
-            ],
+            &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &CLIPPY, &RUSTDOC_CHECK, &SIM_AND_MODEL_CHECKS],
         ),
     ],
     // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk
@@ -200,18 +194,15 @@ const QUICK_RUST_TESTS: Part =
         )
     })
     .with_prerequisites(&[&INSTALL_NEXTEST]);
-const SIM_MODEL_AND_MUTANT_CHECKS: Part =
-    Part::new("proof", "runs the simulator, the model and the mutants", |cx| {
-        cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
-        cx.run_release_binaries(&[
-            "tierce-sim --seeds 1..101 --faults 160",
-            "tierce-sim --seeds 1..101 --faults 60 --liar",
-            "tierce-sim --seeds 1..101 --faults 40 --within-budgets",
-            "tierce-model --states 1000000",
-            "tierce-mutants",
-        ])
-    })
-    .with_prerequisites(&[&BUILD_PROGRAMS]);
+const SIM_AND_MODEL_CHECKS: Part = Part::new("proof", "runs the simulator and the model", |cx| {
+    cx.run_release_binaries(&[
+        "tierce-sim --seeds 1..101 --faults 160",
+        "tierce-sim --seeds 1..101 --faults 60 --liar",
+        "tierce-sim --seeds 1..101 --faults 40 --within-budgets",
+        "tierce-model --states 1000000",
+    ])
+})
+.with_prerequisites(&[&BUILD_PROGRAMS]);
 
 fn run_shellcheck(cx: &PartContext<'_>) -> Result<()> {
     if !is_installed("shellcheck") {

@@ -20,7 +20,7 @@ use tierce_sys::fs::AtomicWrite;
 
 use super::config_file::{ConfigEdit, inline_table};
 use super::procedure::{Procedure, Report, is_following, site_of};
-use crate::codes::Exit;
+use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
 use crate::limits::{COPY_POLL_INTERVAL, COPY_REPORT_TIMEOUT, MAX_STDIN_LINE_BYTES};
@@ -150,7 +150,16 @@ impl Setup<'_> {
 
     fn obtain_token(&self) -> Result<Token, Failure> {
         let (procedure, name) = (&self.procedure, &self.args.ticket);
-        let status = procedure.client.fetch_status(true)?;
+        // A script gets here while the members that it has just joined still form their cluster.
+        let deadline = Instant::now() + COPY_REPORT_TIMEOUT;
+        let status = loop {
+            match procedure.client.fetch_status(true) {
+                Err(e) if e.view.exit_code == codes::NO_QUORUM && Instant::now() < deadline => {
+                    std::thread::sleep(COPY_POLL_INTERVAL);
+                }
+                result => break result?,
+            }
+        };
         let refusal = |message: &str| procedure.failure(message, Tierce::DataSetupHelp);
         let text = match self.args.join.as_deref() {
             _ if self.is_configured() => {

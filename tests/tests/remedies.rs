@@ -20,10 +20,6 @@ const NON_COMMAND_PHRASES: &[&str] = &[
     "tierce statement 1",
     // The gate's nftables table is also called `tierce`.
     "table inet tierce",
-    // So are the objects that the drivers create in a store.
-    "role tierce",
-    "account tierce",
-    "function tierce",
     // The import recognizes an exported file by this line, so the line must stay the same even if
     // the command is renamed.
     "# Made by `tierce config export booth`",

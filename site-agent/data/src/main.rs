@@ -32,9 +32,9 @@ use crate::helper::Helper;
 use crate::worker::Worker;
 
 const USAGE: &str = "\
-Observes and controls a database for tierce-agent, which starts this program.
+tierce-driver: observes and controls a database for tierce-agent, which starts this program
 
-Usage: tierce-driver call DRIVER ACTION [ARGUMENTS]
+usage: tierce-driver call DRIVER ACTION [ARGUMENTS]
 
 This runs one action of a shipped driver, without regard to the ticket. Use it only to diagnose.
 /usr/share/doc/tierce/data-drivers.md lists the actions and the environment.";

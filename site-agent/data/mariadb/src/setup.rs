@@ -95,7 +95,7 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
     let unused = sibling(&settings.directory, &format!("unused-{}", timestamp()));
     if request.is_source {
         plan.changes
-            .push("create the account tierce for both sites, and the table tierce.copy".into());
+            .push("create the account `tierce` for both sites, and the table tierce.copy".into());
     } else if !is_empty {
         plan.changes.push(format!("move the unused files to {directory}.unused-TIME"));
     }

@@ -206,7 +206,7 @@ impl ServerStatus {
             && marked != Some((&system_id, position.timeline))
         {
             Some(
-                "its function tierce is gone; revoke and grant the ticket, then reseed the standby",
+                "its function `tierce` is gone; revoke and grant the ticket, and reseed the standby",
             )
         } else {
             self.unsupported_reason

@@ -39,7 +39,7 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
         format!("{}:{ports}:*:tierce:{}", host.replace(':', "\\:"), request.password)
     };
     let content = prepend_lines(request.hosts.values().map(entry), &read_or_empty(&path)?);
-    changes.extend(plan_file(path, content, "store the password of the role tierce")?);
+    changes.extend(plan_file(path, content, "store the password of the role `tierce`")?);
     if !request.is_source {
         changes.extend(local.plan_emptying()?);
     }
@@ -78,7 +78,7 @@ async fn plan_access(local: &Installation, request: &SetupRequest) -> Result<Vec
     let path = local.setting("hba_file").await?;
     let rules = request.hosts.values().map(|host| hba_rule(host));
     let content = prepend_lines(rules, &read_or_empty(path.as_ref())?);
-    changes.extend(plan_file(path.into(), content, "admit the role tierce from each copy")?);
+    changes.extend(plan_file(path.into(), content, "admit the role `tierce` from each copy")?);
     Ok(changes)
 }
 
@@ -93,7 +93,7 @@ async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<Str
     let verb = if exists { "alter" } else { "create" };
     // A rewind needs a checkpoint, which only a superuser may request before version 15.
     let (kind, grant) = match local.major_version()? {
-        ..15 => ("superuser role", "alter role tierce superuser"),
+        ..15 => ("superuser role", "alter role \"tierce\" superuser"),
         _ => ("role", "grant pg_checkpoint to tierce"),
     };
     if request.apply {
@@ -102,7 +102,7 @@ async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<Str
             set password_encryption = 'scram-sha-256'";
         session.execute(hide_password).await?;
         let statements = format!(
-            "{verb} role tierce login replication password '{}'; {grant};
+            "{verb} role \"tierce\" login replication password '{}'; {grant};
             grant execute on function pg_ls_dir(text, boolean, boolean),
                 pg_stat_file(text, boolean), pg_read_binary_file(text),
                 pg_read_binary_file(text, bigint, bigint, boolean) to tierce",

@@ -477,6 +477,7 @@ fn scrape_exports_all_ticket_route_and_dns_metrics() {
     let absent = [
         "tierce_findings",
         "tierce_copy_state",
+        "tierce_copy_health",
         "tierce_copy_loss_bytes",
         "tierce_copy_loss_transactions",
     ];

@@ -193,9 +193,10 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
         fs::remove_file(mark).expect("forgotten");
     }
     cluster.start_agent(rome);
-    let out =
-        wait_for_status(&cluster, rome, "rome detects its stale store", |s| s["standing"] == "out");
-    assert!(alarms_json(&out).contains("this store is an older copy"), "{out:#}");
+    // The alarm comes from the lease's thread, so it can arrive after the new state.
+    let out = wait_for_status(&cluster, rome, "rome detects its stale store", |s| {
+        s["standing"] == "out" && alarms_json(s).contains("this store is an older copy")
+    });
     assert!(alarms_json(&out).contains("re-admit this member under a new store"), "{out:#}");
     let peer_status = wait_for_status(&cluster, paris, "an alarm at paris", |s| {
         alarms_json(s).contains("older copy")

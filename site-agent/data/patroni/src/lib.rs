@@ -405,6 +405,7 @@ impl Driver for Patroni {
             "the Patroni cluster has changed during the promotion; see: patronictl -c {} list",
             self.config_file().display()
         );
+        server.complete_fork_segments().await?;
         server.reserve_timelines(self.observer.timeline(&server).await?, timeline).await?;
         let permit: String = lock.split_inclusive('\n').take(3).collect();
         tokio::fs::write(self.permit_file(), permit).await?;

@@ -6,6 +6,7 @@ mod archive;
 mod check;
 mod conf_file;
 pub mod control;
+mod fork_segment;
 pub mod lsn;
 pub mod observe;
 mod params;
@@ -179,6 +180,7 @@ impl Driver for Postgresql {
         if let Some(task) = self.archive_task.take() {
             task.abort(); // the server's archiver takes `pg_wal` over
         }
+        server.complete_fork_segments().await?;
         server.reserve_timelines(self.observer.timeline(server).await?, timeline).await?;
         session.execute("select pg_promote(false) where pg_is_in_recovery()").await?;
         session.wait_until("not pg_is_in_recovery()").await?;

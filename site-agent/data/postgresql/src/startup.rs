@@ -86,6 +86,7 @@ impl Postgresql {
         server.mark_standby().await?;
         server.forbid_commits().await?;
         server.remove_placeholders().await?;
+        server.complete_fork_segments().await?;
         self.install_settings(None).await?;
         self.hold_limits(&Limits::new()).await?;
         let configured = self.operator_configuration()?.limits();

@@ -205,9 +205,7 @@ impl ServerStatus {
             && position.timeline != 0
             && marked != Some((&system_id, position.timeline))
         {
-            Some(
-                "its function `tierce` is gone; revoke and grant the ticket, and reseed the standby",
-            )
+            Some("its function `tierce` is gone; revoke and grant the ticket; reseed the standby")
         } else {
             self.unsupported_reason
         };

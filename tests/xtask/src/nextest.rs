@@ -13,10 +13,12 @@ const BINARY_LIST_FILE: &str = "test-programs.json";
 
 /// Uses the release profile, and saves the list of binaries for `prebuilt_tests_command`.
 pub(crate) fn build_test_binaries(cx: &PartContext<'_>) -> Result<()> {
-    let list = cx.capture_stdout(&mut parse_command(
+    let mut build = parse_command(
         "cargo nextest list --release --workspace --locked --list-type binaries-only \
          --message-format json",
-    ))?;
+    );
+    build.env("RUSTC_WRAPPER", std::path::absolute("tests/rustc-wrapper.sh")?);
+    let list = cx.capture_stdout(&mut build)?;
     Ok(fs::write(cx.target_path(BINARY_LIST_FILE), list)?)
 }
 

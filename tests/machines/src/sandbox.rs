@@ -14,7 +14,7 @@ use crate::machine::{capture_output, script_path};
 
 /// The overlay layer with the installed package, relative to the log directory.
 const PACKAGE_OVERLAY_DIR: &str = "package";
-const TRANSCRIPT_TAIL_LINES: usize = 40;
+const TRANSCRIPT_TAIL_LINES: usize = 59;
 
 pub(crate) struct ScenarioPaths {
     /// The layers of each machine's root, in the syntax of overlayfs.

@@ -16,6 +16,8 @@ use crate::sandbox::ScenarioPaths;
 const INVITATION_PLACEHOLDER: &str = "INVITATION";
 /// This option gets the token that `tierce data setup` has printed last.
 const TOKEN_PLACEHOLDER: &str = "--join TOKEN";
+/// Readers of a CI run see only the end of the transcript, and no journal.
+const FAILURE_DIAGNOSTICS: &str = "journalctl -u tierce-agent -n 20 || true; tierce status || true";
 
 /// Dropping the testbed saves the machines' journals. It does not stop the machines, which run
 /// until the sandbox exits.
@@ -70,7 +72,10 @@ impl Testbed {
                 None => (target, Vec::new()),
             };
             argv.extend(["sh", "-euc", &commands, "sh", target]);
-            let output = self.machine(machine)?.exec(&argv)?;
+            let machine = self.machine(machine)?;
+            let output = machine.exec(&argv).inspect_err(|_| {
+                let _ = machine.run_logged(FAILURE_DIAGNOSTICS);
+            })?;
             eprint!("{output}");
             earlier_output += &output;
         }

@@ -30,11 +30,25 @@ fn frozen_stock_ctdb_causes_duplicate_address_and_stale_write() {
     // Two seconds after the first write, smbd contacts CTDB to record the write time. Let that
     // happen now, because smbd would block on it once ctdbd is frozen.
     std::thread::sleep(Duration::from_secs(3));
-    first.write(&file, b"again").unwrap();
     let mut pinger = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();
     assert!(!(0..3).any(|_| pinger.detect_duplicate_address()));
 
-    samba.signal_processes(frozen, SignalTarget::Ctdbd, Signal::SIGSTOP);
+    // A write also contacts ctdbd if the lock database has changed since the previous write. CTDB
+    // changes it in the background, so repeat the freeze until it comes at a quiet moment.
+    let freeze_without_blocking_smbd = || {
+        first.write(&file, b"again").unwrap();
+        samba.signal_processes(frozen, SignalTarget::Ctdbd, Signal::SIGSTOP);
+        std::thread::scope(|scope| {
+            let write = scope.spawn(|| first.write(&file, b"again").unwrap());
+            std::thread::sleep(Duration::from_millis(500));
+            let is_blocked = !write.is_finished();
+            if is_blocked {
+                samba.signal_processes(frozen, SignalTarget::Ctdbd, Signal::SIGCONT);
+            }
+            (!is_blocked).then_some(())
+        })
+    };
+    samba.wait_for("smbd writes without ctdbd", freeze_without_blocking_smbd).unwrap();
     samba
         .wait_for("two nodes answer on one address", || {
             pinger.detect_duplicate_address().then_some(())

@@ -2,6 +2,7 @@
 # A DBA's ordinary events, for the ordinary day and for the benchmark's soak.
 #
 #   dba.sh list | EVENT
+#   dba.sh list-concurrent | spawn EVENT | join      for events that run during a fault
 #
 # The caller plays an event at the standby and then at the primary, and judges its effect. Only
 # `change-limit` may stop the primary. STORE, TICKET, SITE and ROLE describe the copy. The rig also
@@ -127,13 +128,15 @@ event_housekeeping() {
 	case $family:$ROLE in
 	postgresql:standby) run 'select pg_reload_conf(); checkpoint' ;;
 	postgresql:primary)
-		run 'create table batch as select generate_series(1, 100000) n;
+		run 'drop table if exists batch;
+			create table batch as select generate_series(1, 100000) n;
 			create index concurrently on batch (n); vacuum analyze; drop table batch;
 			select pg_reload_conf(); checkpoint'
 		;;
 	mariadb:standby) run 'flush local logs' ;;
 	mariadb:primary)
-		run 'create table batch select seq n from seq_1_to_20000; alter table batch add index (n);
+		run 'drop table if exists batch;
+			create table batch select seq n from seq_1_to_20000; alter table batch add index (n);
 			optimize table batch; drop table batch; flush logs'
 		;;
 	valkey:*) valkey-cli -e config rewrite && valkey-cli -e bgrewriteaof ;;
@@ -179,4 +182,17 @@ if has_archive; then
 	}
 fi
 
-if [ "$1" = list ]; then compgen -A function event_ | cut -d_ -f2; else "event_$1"; fi
+list() { compgen -A function event_ | cut -d_ -f2; }
+
+case $1 in
+list) list ;;
+# A hiccup would thaw a frozen server. The DBA would have to finish the other two after a fault.
+list-concurrent) list | grep -vxE 'hiccup|stop-standby|change-limit' ;;
+spawn) setsid -f flock -o /run/dba-event.lock timeout 300 "$0" "$2" &>/dev/null ;;
+join)
+	flock /run/dba-event.lock true
+	# A loss of power skips the trap of an archive outage.
+	if has_archive && [ "$ROLE" = primary ]; then rm -f "$WORKLOAD/hang"; fi
+	;;
+*) "event_$1" ;;
+esac

@@ -72,7 +72,7 @@ write() {
 		insert into app.t values (@id);
 		select concat_ws('|', unix_timestamp(now(6)), @timeline, @id); do sleep(0.02);"
 	while :; do
-		yes "$one" | sql --unbuffered --skip-reconnect 2>/dev/null || true
+		[ ! -S "$DATA.sock" ] || yes "$one" | sql --unbuffered --skip-reconnect 2>/dev/null || true
 		sleep 0.1
 	done
 }
@@ -89,6 +89,15 @@ server) server ;;
 stall) # stops a standby's applier, but not its receiver
 	setsid "$0" run 'flush local tables with read lock; do sleep(600)' </dev/null &>/dev/null &
 	until sql -e 'show processlist' | grep -q 'Waiting for backup lock'; do sleep 0.05; done
+	;;
+backup) sql -e "flush local tables with read lock; \\! cp -a $DATA $DATA/../backup" ;;
+restore) # starts rome's backup with rome's option file, and connects it to this machine's server
+	options=${DATA%/*}/rome.cnf DATA=${DATA%/*}/backup
+	rm "$DATA"/*.pid
+	setsid mariadbd --defaults-file="$options" --datadir="$DATA" --socket="$DATA.sock" \
+		--log-error="$DATA.log" --port=3307 </dev/null &>/dev/null &
+	await
+	sql -e 'start all slaves'
 	;;
 crowd) # runs a long UPDATE, and takes all connections, also the one for administrators
 	sql -e 'create table app.batch select 0 n; set global max_connections = 12'

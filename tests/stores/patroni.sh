@@ -43,7 +43,7 @@ configure() {
 		    retry_timeout: 8
 		    standby_cluster: {host: $OTHER_ADDRESS, port: 5432}
 		    postgresql:
-		      parameters: {wal_keep_size: 1GB, wal_retrieve_retry_interval: 1s,
+		      parameters: {wal_keep_size: 1GB, wal_retrieve_retry_interval: 1s, wal_level: logical,
 		        wal_receiver_timeout: 5s, wal_sender_timeout: 5s, shared_buffers: 16MB}
 		postgresql:
 		  listen: "*:$((5424 + $3))"
@@ -57,7 +57,9 @@ configure() {
 		  authentication:
 		    superuser: {username: postgres, password: sesame}
 		    replication: {username: replicator, password: sesame}
-		  pg_hba: [local all all trust, "host all,replication all all scram-sha-256"]
+		  pg_hba: [local all all trust, host all all all scram-sha-256,
+		    $(printf 'host replication all %s/32 scram-sha-256, ' 127.0.0.1 "${ADDRESS%.*}".{1..6})
+		    "host replication all ::1/128 scram-sha-256"]
 	END
 }
 

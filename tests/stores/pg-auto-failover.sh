@@ -20,6 +20,8 @@ boot() {
 	install -d -o postgres /run/postgresql "$HOME"
 	if [ -e "$DATA" ]; then
 		rm -f "$DATA/postmaster.pid" # the machine uses its process numbers again
+		# Its own crash recovery can leave a server behind, which blocks the rewind for good.
+		[ -e "$DATA/standby.signal" ] || as postgres --single --wal_keep_size=1TB </dev/null
 		as pg_autoctl run
 		return
 	elif [ "$ADDRESS" = "$MONITOR" ]; then

@@ -81,10 +81,17 @@ needs) echo "$programs/$product-server" "$programs/$product-cli" ;;
 create | table | write | serve | set_up) "$@" ;;
 boot) ;; # the agent starts the server
 crowd) # takes all connections
+	cli client list | sed -n '/cmd=config/{s/^id=\([0-9]*\).*/\1/p;q}' >"$DATA.observer"
+	mkfifo "$DATA.commands"
+	setsid "$programs/$product-cli" <>"$DATA.commands" &>/dev/null &
 	cli config set maxclients 12
 	while [ "$(cli ping 2>&1)" = PONG ]; do
 		setsid "$programs/$product-cli" blpop nothing 0 </dev/null &>/dev/null &
 	done
+	;;
+lock_out) # ends the observer's connection to a crowded server, and leaves no room for a new one
+	printf '%s\n' multi 'config set maxclients 10' "client kill id $(<"$DATA.observer")" exec \
+		>"$DATA.commands"
 	;;
 keys) cli keys '*' ;;
 run) cli <<<"$2" ;;

@@ -29,8 +29,8 @@ prepare() {
 
 fill() {
 	sql "create tablespace orders location '/run/volume/orders'"
-	# One unit of pgbench's scale takes 15 MiB.
-	pgbench -qi -I dtGvp --scale $(((SIZE_MIB + 14) / 15)) --tablespace orders
+	# One unit of pgbench's scale takes 15 MiB. It loads frozen rows, which halves the log.
+	pgbench -qi --scale $(((SIZE_MIB + 14) / 15)) --tablespace orders
 	[ "$STORE" = postgresql ] || return 0
 	cd "$DATA"
 	as "$WORKLOAD/archive" stanza-create

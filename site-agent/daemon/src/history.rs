@@ -424,7 +424,9 @@ fn describe_data_event(event: &DataEvent) -> Option<String> {
     Some(match event {
         DataEvent::Reported => return None,
         DataEvent::Configured { max_loss: Some(max_loss) } => {
-            format!("a failover may lose {max_loss}")
+            // Only the store knows whether it enforces an amount, and no shipped one does (O7).
+            let about = if max_loss.is_zero() { "" } else { "about " };
+            format!("a failover may lose {about}{max_loss}")
         }
         DataEvent::Configured { max_loss: None } => "data settings removed".to_owned(),
         DataEvent::Diverged { copy, extra_writes: Some(amount_lost) } => {
@@ -444,7 +446,17 @@ fn describe_data_event(event: &DataEvent) -> Option<String> {
         }
         DataEvent::Stuck { copy } => format!("the storage of the copy at {copy} is stuck"),
         DataEvent::Rejoined { copy, note } => format!("the copy at {copy} was {note}"),
-        DataEvent::Promoted { fork, loss } => {
+        DataEvent::SourceChosen { site, replaces_database: false } => {
+            format!("an operator chooses the copy at {site} as the first primary")
+        }
+        DataEvent::SourceChosen { site, replaces_database: true } => {
+            format!("an operator replaces the database by the one at {site}, as in an upgrade")
+        }
+        DataEvent::Promoted { fork, loss: None, is_new_database: true } => format!(
+            "{} promotes its copy to timeline {}, as a new database",
+            fork.copy, fork.timeline
+        ),
+        DataEvent::Promoted { fork, loss, .. } => {
             let loss = loss.map_or("an unknown amount".to_owned(), |loss| loss.to_string());
             format!(
                 "{} promotes its copy to timeline {}, and loses {loss}",

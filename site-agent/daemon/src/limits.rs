@@ -160,6 +160,8 @@ pub const MOVE_PREPARATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the
 /// last writes. Must be less than `SHUTDOWN_RELEASE_GRACE`.
 pub const LAST_WRITES_REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Another node has this long to replace a stuck primary, before the ticket leaves the site.
+pub const STUCK_PRIMARY_SITE_GRACE: Duration = Duration::from_secs(15);
 /// A node's copies count as unknown when its agent has sent no request for this long, and for
 /// longer than the ring waits for a silent node.
 pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,6 +16,7 @@ pub(crate) fn parse_request(driver: &str, arguments: &[&str]) -> Result<Request>
         ["processes"] => Action::ListProcesses,
         ["check"] => Action::Check,
         ["reconcile"] => Action::Reconcile,
+        ["release-log"] => Action::ReleaseLog,
         ["start"] => Action::Start,
         ["restart"] => Action::Restart,
         ["follow", copy] => Action::Follow(peer(copy)?),

@@ -9,7 +9,7 @@ use tierce_ticket::data::{CopyRole, StoreHealth};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Combines a driver's answer with the host's knowledge. A store stays stuck after its server has
+/// Combines a driver's answer with the worker's knowledge. A store stays stuck after its server has
 /// been killed, so that it does not get the ticket back.
 pub(crate) fn classify(role: CopyRole, reported: StoreHealth, is_stalled: bool) -> StoreHealth {
     match (role, reported) {

@@ -24,7 +24,7 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout, fork};
-use tierce_driver_api::{Driver, Host, Profile};
+use tierce_driver_api::{Driver, HelperClient, Profile};
 use tierce_driver_protocol::{Reply, Request, StoreSpec, helper_socket};
 use tierce_rpc::Listener;
 
@@ -83,11 +83,11 @@ fn print_reply(reply: &Reply) -> Result<()> {
     Ok(())
 }
 
-type DriverConstructor = fn(StoreSpec, Host) -> Result<Box<dyn Driver>>;
+type DriverConstructor = fn(StoreSpec, HelperClient) -> Result<Box<dyn Driver>>;
 
 fn select_driver(spec: &StoreSpec) -> Result<(Profile, DriverConstructor)> {
     fn select<D: Driver + 'static>(spec: &StoreSpec) -> Result<(Profile, DriverConstructor)> {
-        Ok((D::profile(spec)?, |spec, host| Ok(Box::new(D::new(spec, host)?))))
+        Ok((D::profile(spec)?, |spec, client| Ok(Box::new(D::new(spec, client)?))))
     }
     match spec.driver.as_str() {
         "postgresql" => select::<tierce_postgresql::Postgresql>(spec),
@@ -108,8 +108,8 @@ fn run_once(request: &Request, print: fn(&Reply) -> Result<()>) -> Result<()> {
         Process::Helper => loop {
             std::thread::park();
         },
-        Process::Worker(host) => run_to_exit(async {
-            let worker = Worker::new(request.store.clone(), helper.profile, host, constructor)?;
+        Process::Worker(client) => run_to_exit(async {
+            let worker = Worker::new(request.store.clone(), helper.profile, client, constructor)?;
             print(&worker.execute(request).await)
         }),
     }
@@ -133,10 +133,10 @@ fn start_observer(spec: &StoreSpec, socket: &Path) -> Result<()> {
             drop(for_worker);
             run_to_exit(observer::serve_helper(helper, for_helper))
         }
-        Process::Worker(host) => {
+        Process::Worker(client) => {
             drop(for_helper);
             run_to_exit(async {
-                let worker = Worker::new(spec.clone(), helper.profile, host, constructor)?;
+                let worker = Worker::new(spec.clone(), helper.profile, client, constructor)?;
                 observer::serve_worker(worker, for_worker).await
             })
         }
@@ -146,7 +146,7 @@ fn start_observer(spec: &StoreSpec, socket: &Path) -> Result<()> {
 enum Process {
     /// Another thread serves the worker, and ends this process when the worker ends.
     Helper,
-    Worker(Host),
+    Worker(HelperClient),
 }
 
 /// The caller must have only one thread.
@@ -162,7 +162,7 @@ fn fork_worker(helper: &Helper) -> Result<Process> {
     let nix::unistd::ForkResult::Parent { child } = role else {
         helper.account.assume()?;
         set_pdeathsig(Signal::SIGKILL)?;
-        return Ok(Process::Worker(Host::new(worker_end)));
+        return Ok(Process::Worker(HelperClient::new(worker_end)));
     };
     let helper = helper.clone();
     std::thread::Builder::new().spawn(move || {

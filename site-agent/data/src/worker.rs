@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use tierce_driver_api::{Driver, Host, Profile};
+use tierce_driver_api::{Driver, HelperClient, Profile};
 use tierce_driver_protocol::{Action, Failure, Reply, Request, Response, StoreSpec, Urgency};
 use tierce_sys::clock::boottime;
 use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
@@ -35,13 +35,13 @@ enum Priority {
 }
 
 struct ActionQueue {
-    turn: Mutex<()>,
+    lock: Mutex<()>,
     arrivals: broadcast::Sender<Priority>,
 }
 
 impl ActionQueue {
     fn new() -> Self {
-        Self { turn: Mutex::new(()), arrivals: broadcast::Sender::new(64) }
+        Self { lock: Mutex::new(()), arrivals: broadcast::Sender::new(64) }
     }
 
     /// Returns `None` if `action` was cancelled.
@@ -49,14 +49,14 @@ impl ActionQueue {
         let _ = self.arrivals.send(priority);
         let mut arrivals = self.arrivals.subscribe();
         let preempted = async { while arrivals.recv().await.is_ok_and(|new| new <= priority) {} };
-        let in_turn = async {
-            let _turn = self.turn.lock().await;
+        let serialized = async {
+            let _guard = self.lock.lock().await;
             action.await
         };
         tokio::select! {
             biased;
             () = preempted => None,
-            output = in_turn => Some(output),
+            output = serialized => Some(output),
         }
     }
 }
@@ -66,12 +66,12 @@ pub(crate) struct Worker {
     pub(crate) may_be_primary: Cell<bool>,
     pub(crate) last_health: Cell<StoreHealth>,
     profile: Profile,
-    host: Host,
+    helper: HelperClient,
     driver: Box<dyn Driver>,
     actions: ActionQueue,
-    observation_turn: Mutex<()>,
+    observation_lock: Mutex<()>,
     storage: RefCell<StorageProbe>,
-    /// The start of the oldest observation after which the driver has not returned.
+    /// The start of the oldest observation since which the server has given no sign of life.
     silent_since: Cell<Option<Instant>>,
     /// When the latest demotion was issued, as time since boot.
     last_demotion_at: Cell<Duration>,
@@ -81,18 +81,18 @@ impl Worker {
     pub(crate) fn new(
         spec: StoreSpec,
         profile: Profile,
-        host: Host,
+        helper: HelperClient,
         constructor: DriverConstructor,
     ) -> Result<Rc<Self>> {
         Ok(Rc::new(Self {
-            driver: constructor(spec.clone(), host.clone())?,
+            driver: constructor(spec.clone(), helper.clone())?,
             spec,
             may_be_primary: Cell::new(false),
             last_health: Cell::default(),
             profile,
-            host,
+            helper,
             actions: ActionQueue::new(),
-            observation_turn: Mutex::new(()),
+            observation_lock: Mutex::new(()),
             storage: RefCell::default(),
             silent_since: Cell::new(None),
             last_demotion_at: Cell::default(),
@@ -115,10 +115,10 @@ impl Worker {
     async fn schedule(self: &Rc<Self>, request: &Request, deadline: Instant) -> Result<Response> {
         let priority = match request.action {
             Action::Observe => {
-                let patience = BUSY_AFTER.min(request.remaining_time() / 2);
-                return Ok(Response::Observation(Box::new(self.observe(patience).await?)));
+                let time_limit = BUSY_AFTER.min(request.remaining_time() / 2);
+                return Ok(Response::Observation(Box::new(self.observe(time_limit).await?)));
             }
-            Action::Reconcile => Priority::Background,
+            Action::Reconcile | Action::ReleaseLog => Priority::Background,
             Action::Prepare => Priority::Preparation,
             Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
             Action::Demote(Urgency::Emergency) => Priority::EmergencyDemotion,
@@ -149,6 +149,7 @@ impl Worker {
             Action::Seed(source) => return driver.seed(source).await.map(Response::Saved),
             Action::Snapshot(target) => return driver.snapshot(target).await.map(Response::Paths),
             Action::Reconcile => driver.reconcile().await?,
+            Action::ReleaseLog => driver.release_log().await?,
             Action::Start => driver.start().await?,
             Action::Restart => driver.restart().await?,
             Action::Follow(upstream) => driver.follow(upstream).await?,
@@ -184,25 +185,28 @@ impl Worker {
     }
 
     /// Each caller gets an observation that began after its request, as D6 needs.
-    async fn observe(self: &Rc<Self>, patience: Duration) -> Result<StoreObservation> {
+    async fn observe(self: &Rc<Self>, time_limit: Duration) -> Result<StoreObservation> {
         let (mut sender, answer) = oneshot::channel();
         let worker = Rc::clone(self);
         spawn_local(async move {
-            let _turn = tokio::select! {
-                turn = worker.observation_turn.lock() => turn,
+            let _guard = tokio::select! {
+                guard = worker.observation_lock.lock() => guard,
                 () = sender.closed() => return,
             };
             worker.silent_since.update(|since| since.or(Some(Instant::now())));
             if let Ok(result) = timeout(OBSERVATION_TIMEOUT, worker.driver.observe()).await {
-                worker.silent_since.set(None);
+                // A server that hangs in its shutdown has closed its listeners, and serves nobody.
+                if result.is_ok() || !worker.helper.runs_without_listener().await {
+                    worker.silent_since.set(None);
+                }
                 let _ = sender.send(result);
             }
         });
-        let result = if let Ok(Ok(result)) = timeout(patience, answer).await {
+        let result = if let Ok(Ok(result)) = timeout(time_limit, answer).await {
             result
         } else {
             // The search for processes can hang on the same storage as the server.
-            match timeout(patience / 2, self.host.is_running(&self.profile.directory)).await {
+            match timeout(time_limit / 2, self.helper.is_running(&self.profile.directory)).await {
                 Ok(Ok(false)) => Err(anyhow!("the driver does not answer")),
                 _ => Ok(StoreObservation { health: StoreHealth::Busy, ..Default::default() }),
             }

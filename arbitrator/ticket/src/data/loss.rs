@@ -8,10 +8,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ANY_LOSS, CopyRole, LogAmount, MaxLoss, Position, ReplicationState, StoreHealth,
+    ANY_LOSS, CopyRole, DataEvent, LogAmount, MaxLoss, Position, ReplicationState, StoreHealth,
     TicketOwnership,
 };
-use crate::ids::CopyName;
+use crate::ids::{CopyName, MemberName};
 use crate::rules;
 
 /// The relation of a copy's history to the primary's (D5).
@@ -120,6 +120,31 @@ impl PromotionBlocker {
 impl ReplicationState {
     pub fn amount_in_store_unit(&self, count: u64) -> LogAmount {
         self.max_loss.unit().amount(count)
+    }
+
+    pub(super) fn acceptance_event(&self, site: MemberName, count: u64) -> DataEvent {
+        let is_foreign = |name| self.reported_lineage(name) == Some(Lineage::ForeignDatabase);
+        let mut candidates =
+            self.copies.keys().filter(|name| name.is_at_site(&site) && !self.is_paused(name));
+        let replaces_database =
+            candidates.next().is_some_and(is_foreign) && candidates.all(is_foreign);
+        if count == ANY_LOSS && (replaces_database || self.forks.is_empty()) {
+            DataEvent::SourceChosen { site, replaces_database }
+        } else {
+            DataEvent::LossAccepted { site, amount: self.amount_in_store_unit(count) }
+        }
+    }
+
+    /// True if this copy is on another node of a stuck primary's site, and may take over (O2).
+    pub fn can_replace_stuck_primary(&self, name: &CopyName) -> bool {
+        let ownership =
+            TicketOwnership { holder: None, is_planned_move: false, allowed_sites: &[] };
+        let is_sibling = |primary: &CopyName| primary != name && primary.site() == name.site();
+        self.primary_stuck
+            && self
+                .latest_fork()
+                .is_some_and(|fork| is_sibling(&fork.copy) && !self.is_paused(&fork.copy))
+            && self.permitted_takeover_loss(name, ownership).is_ok()
     }
 
     fn no_loss(&self) -> Loss {

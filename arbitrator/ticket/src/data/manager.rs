@@ -61,6 +61,8 @@ pub enum PromotionRank {
     Newest,
     /// The current or most recent primary.
     Primary,
+    /// The newest standby at the site of a stuck primary (O2).
+    Successor,
     /// Chosen as leader by the store's own cluster manager.
     Elected,
 }
@@ -440,6 +442,8 @@ impl CopyContext<'_> {
             PromotionRank::Primary
         } else if rivals.any(|other| ahead(other) && is_promotable(other)) {
             PromotionRank::Behind
+        } else if data.can_replace_stuck_primary(local_copy) {
+            PromotionRank::Successor
         } else {
             PromotionRank::Newest
         }

@@ -337,6 +337,13 @@ pub enum DataEvent {
     Promoted {
         fork: TimelineFork,
         loss: Option<Loss>,
+        /// The database is new to the ledger, as at its set-up or after a major upgrade.
+        is_new_database: bool,
+    },
+    /// An operator lets a database serve that is new to the ledger.
+    SourceChosen {
+        site: MemberName,
+        replaces_database: bool,
     },
     LossAccepted {
         site: MemberName,
@@ -504,10 +511,7 @@ impl ReplicationState {
             }
             DataOp::AcceptLoss { site, count } => {
                 self.accepted_loss = Some(AcceptedLoss { site: site.clone(), count: *count });
-                Ok(DataEvent::LossAccepted {
-                    site: site.clone(),
-                    amount: self.amount_in_store_unit(*count),
-                })
+                Ok(self.acceptance_event(site.clone(), *count))
             }
         }
     }
@@ -628,9 +632,10 @@ impl ReplicationState {
         }
         let loss = self.permitted_promotion_loss(name, system_id, fork.from, ownership);
         let loss = loss.map_err(|blocker| DataOpError::NotPromotable(name.clone(), blocker))?;
+        let is_new_database = self.system_id != system_id;
         // Promoting a tainted copy or another database starts a new history. The old forks and the
         // other copies' positions cannot be compared with it.
-        if std::mem::take(&mut self.bump_revision(name).tainted) || self.system_id != system_id {
+        if std::mem::take(&mut self.bump_revision(name).tainted) || is_new_database {
             self.forks.clear();
             self.copies.iter_mut().for_each(|(other, copy)| {
                 copy.tainted |= other != name && !self.system_id.is_empty();
@@ -649,7 +654,7 @@ impl ReplicationState {
         self.disputes.retain(|_, dispute| dispute.id.is_some());
         (self.primary_stuck, self.preparing_move_to, self.acknowledged_offset) = (false, None, 0);
         self.copies.values_mut().for_each(CopyRecord::mark_verified);
-        Ok(DataEvent::Promoted { fork: fork.clone(), loss })
+        Ok(DataEvent::Promoted { fork: fork.clone(), loss, is_new_database })
     }
 
     fn bump_revision(&mut self, name: &CopyName) -> &mut CopyRecord {

@@ -25,7 +25,7 @@ crate::keywords! {
         Unknown = "unknown",
     }
 
-    /// A condition that does not prevent a failover, but needs attention.
+    /// A condition that needs attention. Tierce still tries a failover to that copy.
     pub enum WarningKind {
         /// Part of the log has not been archived.
         Archive = "archive",
@@ -34,6 +34,8 @@ crate::keywords! {
         /// A changed setting takes effect at the server's next start.
         PendingRestart = "pending-restart",
         Other = "other",
+        /// A promotion would probably fail, so a planned move to this copy is refused.
+        Promotion = "promotion",
     }
 }
 

@@ -116,9 +116,14 @@ impl ReplicationState {
             && copy.progress_epoch == Some(mark.epoch)
         {
             self.acknowledged_offset = self.acknowledged_offset.max(mark.acknowledged_offset);
-            self.ceiling.offset = self.ceiling.offset.max(mark.ceiling_offset);
-            if !copy.is_unverified && copy.report.position.is_some_and(|at| at.offset <= offset) {
+            if copy.is_unverified {
+                self.ceiling.offset = self.ceiling.offset.max(mark.ceiling_offset);
+            } else if copy.report.position.is_some_and(|at| at.offset <= offset) {
                 mark.update_report(&mut copy.report);
+                // The estimate falls again after a burst. An enforced ceiling has no marks.
+                if copy.report.primary.is_some() {
+                    self.ceiling.offset = mark.ceiling_offset;
+                }
             }
         }
     }

@@ -107,6 +107,23 @@ fn standby_report() -> CopyReport {
 }
 
 #[test]
+fn ceiling_follows_the_newest_mark_of_the_primary() {
+    let mut fixture = ReplicationFixture::new(0);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_primary("a", 2, 200, &["b", "c"]);
+    let epoch = LogIndex(1);
+    fixture.0.copies.values_mut().for_each(|copy| copy.progress_epoch = Some(epoch));
+    for (copy, offset, ceiling_offset, expected) in
+        [("a", 300, 900, 900), ("a", 310, 320, 320), ("a", 300, 900, 320), ("b", 310, 0, 320)]
+    {
+        let position = Position { timeline: 2, offset };
+        let mark = ProgressMark { epoch, position, ceiling_offset, acknowledged_offset: 0 };
+        fixture.0.merge_mark(&parse_name(copy), &mark);
+        assert_eq!(fixture.0.ceiling.offset, expected, "{copy} at {offset}");
+    }
+}
+
+#[test]
 fn first_promotion_requires_newest_copy() {
     let mut fixture = ReplicationFixture::new(50);
     fixture.report_standby("b", 1, 120);
@@ -376,6 +393,29 @@ fn wait_policy_requires_standby_at_another_site() {
         manager.on_step_succeeded(commit);
     };
     assert_eq!(step, Some(CopyStep::SetSynchronous(others.map(StandbyName::from).into())));
+}
+
+#[test]
+fn only_a_promotable_sibling_outranks_a_stuck_primary() {
+    for (synchronous, rank) in [("a.2", PromotionRank::Successor), ("b", PromotionRank::Ineligible)]
+    {
+        let mut fixture = two_node_fixture(0);
+        fixture.report_standby("a.2", 2, 100);
+        fixture.report_standby("b", 2, 100);
+        fixture.report_primary("a.1", 2, 100, &[synchronous]);
+        fixture.0.primary_stuck = true;
+        assert_eq!(promotion_rank(&fixture, "a.2", None), rank);
+        assert!(!fixture.0.can_replace_stuck_primary(&parse_name("b")));
+    }
+}
+
+#[test]
+fn first_grant_is_no_accepted_loss() {
+    let op = DataOp::AcceptLoss { site: parse_name("a"), count: ANY_LOSS };
+    let mut fixture = ReplicationFixture::new(0);
+    assert!(matches!(fixture.apply_with_holder("a", &op), Ok(DataEvent::SourceChosen { .. })));
+    fixture.promote("a", 1, 100).unwrap();
+    assert!(matches!(fixture.apply_with_holder("a", &op), Ok(DataEvent::LossAccepted { .. })));
 }
 
 #[test]

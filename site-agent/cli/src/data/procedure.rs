@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::fmt::Display;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -151,6 +152,7 @@ impl<'a> Procedure<'a> {
     ) -> Result<CopyView, Failure> {
         let (mut line, start, mut stalled) =
             (ProgressLine::default(), Instant::now(), Duration::ZERO);
+        let mut copied = 0;
         let result = loop {
             let copy = match self.fetch_copy(name) {
                 Ok(copy) if !is_done(&copy) => copy,
@@ -170,8 +172,10 @@ impl<'a> Procedure<'a> {
             if let (CopyState::Seeding, Some(plan)) = (copy.state, seed)
                 && !plan.seed_paths.is_empty()
             {
-                let copied = plan.seed_paths.iter().map(|path| size_below(path, 0)).sum();
-                text = format!("seeding {name}; {}", format_progress(copied, plan.size_bytes));
+                // The staged files vanish when the seed installs them.
+                copied =
+                    u64::max(copied, plan.seed_paths.iter().map(|path| size_below(path, 0)).sum());
+                text = format!("seeding {name}{}", format_progress(copied, plan.size_bytes));
             }
             line.update(&text);
             let pause = (start.elapsed() / 20).clamp(COPY_POLL_INTERVAL, Duration::from_secs(2));
@@ -191,9 +195,14 @@ pub(super) fn is_following(copy: &CopyView) -> bool {
     copy.streaming && matches!(copy.state, CopyState::Standby | CopyState::Synchronous)
 }
 
-/// Follows no link and has a bounded depth, because the store's user controls the tree.
+/// The store's user controls the tree. So the depth is bounded, and a link to another volume counts
+/// only near the top, and only if its owner also owns the target.
 fn size_below(path: &Path, depth: u8) -> u64 {
-    match path.symlink_metadata() {
+    let metadata = path.symlink_metadata().map(|entry| {
+        let target = (entry.is_symlink() && depth <= 2).then(|| path.metadata().ok()).flatten();
+        target.filter(|target| target.uid() == entry.uid()).unwrap_or(entry)
+    });
+    match metadata {
         Ok(metadata) if metadata.is_dir() && depth < 8 => {
             let entries = path.read_dir().into_iter().flatten().flatten();
             entries.map(|entry| size_below(&entry.path(), depth + 1)).fold(0, u64::saturating_add)
@@ -202,14 +211,15 @@ fn size_below(path: &Path, depth: u8) -> u64 {
     }
 }
 
-/// The total is an estimate, so the bar stays below 100%.
+/// The total is an estimate, so the bar stays below 100%. Without a terminal, only a change before
+/// the semicolon prints a new line.
 fn format_progress(copied: u64, total: u64) -> String {
     let Some(percent) = copied.saturating_mul(100).checked_div(total) else {
-        return format!("{} MiB", copied >> 20);
+        return format!("; {} MiB", copied >> 20);
     };
     let percent = percent.min(99);
     let bar: String = (0..20).map(|cell| if cell < percent / 5 { '#' } else { '.' }).collect();
-    format!("[{bar}] {percent}%, {} of about {} MiB", copied >> 20, total.max(copied) >> 20)
+    format!(" [{bar}]; {percent}%, {} of about {} MiB", copied >> 20, total.max(copied) >> 20)
 }
 
 #[cfg(test)]
@@ -219,11 +229,20 @@ mod tests {
     #[test]
     fn progress_bar_tolerates_a_wrong_or_missing_total() {
         for (copied, total, expected) in [
-            (50, 200, "[#####...............] 25%, 50 of about 200 MiB"),
-            (300, 200, "[###################.] 99%, 300 of about 300 MiB"),
-            (7, 0, "7 MiB"),
+            (50, 200, " [#####...............]; 25%, 50 of about 200 MiB"),
+            (300, 200, " [###################.]; 99%, 300 of about 300 MiB"),
+            (7, 0, "; 7 MiB"),
         ] {
             assert_eq!(format_progress(copied << 20, total << 20), expected);
         }
+    }
+
+    #[test]
+    fn progress_counts_a_linked_volume() {
+        let [data, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::fs::create_dir(data.path().join("pg_tblspc")).unwrap();
+        std::os::unix::fs::symlink(volume.path(), data.path().join("pg_tblspc/1")).unwrap();
+        std::fs::write(volume.path().join("table"), [0; 500]).unwrap();
+        assert_eq!(size_below(data.path(), 0), 500);
     }
 }

@@ -71,6 +71,7 @@ struct Token {
     source: String,
     driver: String,
     max_loss: String,
+    rejoin: String,
     password: String,
     hosts: BTreeMap<String, String>,
     params: BTreeMap<String, String>,
@@ -213,18 +214,18 @@ impl Setup<'_> {
         let mut password = [0; 20];
         let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut password));
         read.map_err(|e| procedure.retryable_failure(e))?;
+        // The server may already have the password of an interrupted set-up.
+        let saved = std::fs::read_to_string(self.token_path()).unwrap_or_default();
+        let earlier = Token::decode(&saved).filter(|token| token.cluster == cluster);
         let mut token = Token {
             cluster,
             ticket: args.ticket.clone(),
             source: self.local.clone(),
-            password: HEXLOWER.encode(&password),
+            password: earlier.map_or_else(|| HEXLOWER.encode(&password), |token| token.password),
             hosts,
             ..Token::default()
         };
         token.driver = args.driver.clone().map_or_else(|| self.detect_driver(), Ok)?;
-        let is_asynchronous = ["valkey", "redis"].contains(&token.driver.as_str());
-        let default_loss = if is_asynchronous { "about 16MiB" } else { "0" };
-        args.max_loss.as_deref().unwrap_or(default_loss).clone_into(&mut token.max_loss);
         Ok(token)
     }
 
@@ -263,6 +264,10 @@ impl Setup<'_> {
         if *local == token.source {
             (token.params, token.sites) = (plan.params.clone(), plan.sites.clone());
             token.size_bytes = plan.size_bytes;
+            let max_loss = self.args.max_loss.as_deref().or(plan.max_loss.as_deref());
+            max_loss.unwrap_or("0").clone_into(&mut token.max_loss);
+            token.rejoin =
+                plan.rejoin.map_or_else(|| "rewind".to_owned(), |rejoin| rejoin.to_string());
         }
         plan.size_bytes = token.size_bytes;
         if let (Some(actual), Some(expected)) = (plan.sites.get(local), token.sites.get(local))
@@ -280,12 +285,10 @@ impl Setup<'_> {
             let message = format!("this server belongs to the ticket {}", other.name);
             return Err(self.procedure.retryable_failure(message));
         }
-        // These stores have no log to undo.
-        let is_in_memory = ["valkey", "redis"].contains(&token.driver.as_str());
         let keys = [
             ("driver", token.driver.as_str().into()),
             ("max-loss", token.max_loss.as_str().into()),
-            ("rejoin", if is_in_memory { "reseed" } else { "rewind" }.into()),
+            ("rejoin", token.rejoin.as_str().into()),
             ("params", inline_table(&plan.params)),
             ("sites", inline_table(&token.sites)),
         ];
@@ -295,7 +298,9 @@ impl Setup<'_> {
         if self.config.cluster.is_some() {
             plan.changes.push("add the primary's resource to the site's cluster".to_owned());
         }
-        if *local == token.source {
+        if *local == token.source && local != site_of(local) && plan.leaves_server_stopped {
+            plan.changes.push("leave the server STOPPED until all machines are set up".to_owned());
+        } else if *local == token.source {
             plan.changes.push("restart the server under the ticket; its sessions end".to_owned());
         } else if token.hosts.contains_key(local) {
             plan.changes.push(format!("copy about {} MiB from the primary", plan.size_bytes >> 20));
@@ -316,8 +321,8 @@ impl Setup<'_> {
 
     /// Returns false if the ledger still waits for the files of other machines.
     ///
-    /// A source on a single machine is taken over at once. One on a node keeps serving by itself
-    /// until all sites have the ticket, and the command that completes them grants it.
+    /// A source on a single machine is taken over at once. One on a node waits until all sites have
+    /// the ticket, and the command that completes them grants it.
     fn start_copies(&self, token: &Token, plan: &SetupPlan) -> Result<bool, Failure> {
         let (procedure, source) = (&self.procedure, token.source.as_str());
         if self.local == site_of(source) {

@@ -91,12 +91,15 @@ fn upgrade_primary(
     let set_all =
         |state| copies.iter().try_for_each(|copy| procedure.set_maintenance(&copy.site, state));
     let wait_for = |state| procedure.wait_for_copy(local, None, |copy| copy.state == state);
+    if procedure.fetch_copy(local)?.state != CopyState::Primary {
+        return Err(procedure.retryable_failure("the primary has moved since the plan"));
+    }
     procedure.effect.set("nobody may serve until you resume the copies and grant the ticket");
     let (name, note) = (procedure.ticket.to_owned(), "major upgrade".to_owned());
     procedure.submit(ControlOp::Revoke { name, note, wait_ms: CHANGE_WAIT_MS })?;
     wait_for(CopyState::Standby)?;
     set_all(Maintenance::Paused)?;
-    // The ticket can have moved while the operator read the plan.
+    // The ticket can still have moved just before the revoke.
     let has_all_writes = procedure.fetch_copy(local)?.lag == Some(0);
     if !has_all_writes || procedure.fetch_ticket()?.site.is_some() {
         set_all(Maintenance::Managed)?;

@@ -11,7 +11,7 @@ use std::time::Instant;
 use tierce_gate::vip::VipManager;
 use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
 use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
-use tierce_ticket::registry::Registry;
+use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::{
     Fault, SambaReport, SiteReport, SiteUpdate, StartReport, TicketUpdate,
 };
@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::capabilities;
+use crate::data::COPY_UNFIT_PREFIX;
 use crate::health::{self};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
@@ -153,6 +154,21 @@ fn build_health_reports(
     HealthReports { faults, samba, site }
 }
 
+/// Returns true if the site's last start has failed only for the state of its copy, and that copy
+/// could now take over from the primary of a later term.
+fn has_copy_recovered(registry: &Registry, ticket: &Ticket, site: &MemberName) -> bool {
+    let (Some(StartReport { term, result: Err(failure) }), Some(data)) =
+        (ticket.start_report(site), &ticket.data)
+    else {
+        return false;
+    };
+    failure.to_string().contains(COPY_UNFIT_PREFIX)
+        && ticket.holder().is_some_and(|grant| grant.site != site && grant.term > term)
+        && !data.primary_demoted
+        && data.copies.get(site.as_str()).is_some_and(|copy| copy.report.streaming)
+        && ticket.takeover_loss_at_site(site, &registry.voting_site_names()).is_ok()
+}
+
 fn commands_to_publish_health(
     registry: &Registry,
     local_site: &MemberName,
@@ -176,6 +192,8 @@ fn commands_to_publish_health(
             && let Some(start) = start_report(ticket.id).filter(|start| start.result.is_ok())
         {
             update(TicketUpdate::Start(Some(start)));
+        } else if has_copy_recovered(registry, ticket, local_site) {
+            update(TicketUpdate::Start(None));
         }
         if changes.len() >= MAX_LEDGER_COMMANDS_IN_FLIGHT {
             break;

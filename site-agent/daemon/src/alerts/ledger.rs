@@ -51,6 +51,9 @@ pub(super) fn event_for_decision(
             DataEvent::LossAccepted { site, .. } => {
                 (Data, "loss-accepted", Some(site.as_str()), None)
             }
+            DataEvent::SourceChosen { site, .. } => {
+                (Data, "source-chosen", Some(site.as_str()), None)
+            }
             DataEvent::MaintenanceChanged { copy, .. } => (Data, "set", Some(copy.site()), None),
             DataEvent::Configured { .. } => (Data, "set", None, None),
             DataEvent::Reported => return None,

@@ -101,7 +101,9 @@ impl Handler for RequestContext<'_> {
                 let (ticket, to) = (parse_name(&ticket)?, parse_name(&to)?);
                 self.reject_blocked_handover(&ticket, Some(&to), wait_ms).await?;
                 self.prepare_move(&ticket, &to, wait_ms).await?;
-                self.move_ticket(ticket, to, note, wait_ms).await
+                let success = self.move_ticket(ticket.clone(), to, note, wait_ms).await?;
+                self.wait_for_former_primary(&ticket, wait_ms).await;
+                Ok(success)
             }
             ControlOp::ForceMove { name: ticket, to, note, wait_ms } => {
                 self.move_ticket(parse_name(&ticket)?, parse_name(&to)?, note, wait_ms).await

@@ -147,11 +147,16 @@ impl DataDriver {
     }
 
     /// Restores Tierce's settings of the server (O6). A script has no such action.
-    pub(crate) async fn reconcile(&self, time_limit: Duration) -> Result<(), DriverError> {
+    pub(crate) async fn reconcile(
+        &self,
+        is_paused: bool,
+        time_limit: Duration,
+    ) -> Result<(), DriverError> {
         if self.is_script() {
             return Ok(());
         }
-        self.call(Action::Reconcile, time_limit).await.map(drop)
+        let action = if is_paused { Action::ReleaseLog } else { Action::Reconcile };
+        self.call(action, time_limit).await.map(drop)
     }
 
     /// Makes this copy the leader of a store that holds its own elections. The copy is not
@@ -175,6 +180,24 @@ impl DataDriver {
     ) -> Result<StoreObservation, DriverError> {
         let request = self.request(Action::Observe, time_limit);
         validate_observation(self.send(&Request { may_replace_observer: true, ..request }).await?)
+    }
+
+    /// Describes a demoted primary as a standby that is down. Returns `None` unless it has stopped,
+    /// and its driver knows the position with which it will start.
+    pub(crate) async fn observe_final_position(
+        &self,
+        time_limit: Duration,
+    ) -> Option<StoreObservation> {
+        match self.call(Action::Observe, time_limit).await {
+            Ok(Response::Observation(mut observation))
+                if observation.role == CopyRole::Stopped
+                    && observation.health != StoreHealth::Stuck =>
+            {
+                (observation.role, observation.health) = (CopyRole::Standby, StoreHealth::Down);
+                validate_observation(Response::Observation(observation)).ok()
+            }
+            _ => None,
+        }
     }
 
     /// Observes a promoted store for its monitor. A server that lives but cannot be asked has the
@@ -238,9 +261,13 @@ impl DataDriver {
 }
 
 fn validate_observation(response: Response) -> Result<StoreObservation, DriverError> {
-    let Response::Observation(observation) = response else {
+    let Response::Observation(mut observation) = response else {
         return Err(DriverError::UnexpectedResponse);
     };
+    // With its final position, a copy that cannot start would stay a candidate for a takeover.
+    if observation.role == CopyRole::Stopped && observation.position.take().is_some() {
+        observation.system_id.clear();
+    }
     let is_running = matches!(observation.role, CopyRole::Primary | CopyRole::Standby);
     let should_know_role = matches!(observation.health, StoreHealth::Serving | StoreHealth::Down);
     if observation.role == CopyRole::Unknown && should_know_role {

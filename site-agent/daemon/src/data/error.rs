@@ -54,6 +54,8 @@ pub(crate) enum CopyError {
     NotReady(Duration),
     #[error("the copy has no data")]
     CopyEmpty,
+    #[error("the storage of the copy is full, or finishes no writes")]
+    CopyStuck,
     #[error("the copy is paused")]
     Paused,
     #[error("the copy cannot be promoted: its state is {0}")]
@@ -66,4 +68,25 @@ pub(crate) enum CopyError {
     InUseAndNotDiverged,
     #[error("this copy has no known fork to rewind to; use {}", Verb::TicketsReseed)]
     NoForkToRewindTo,
+}
+
+/// Marks a failed start in the ledger that `CopyError::into_start_failure` calls temporary.
+pub(crate) const COPY_UNFIT_PREFIX: &str = "the copy was not fit: ";
+
+impl CopyError {
+    /// Describes why a promotion has not begun. The cause is temporary if it is surely gone once
+    /// the copy follows another primary, and the ledger would let it take over.
+    pub(crate) fn into_start_failure(self) -> String {
+        match self {
+            Self::NotCommitted(_)
+            | Self::LedgerTimeout
+            | Self::CopyEmpty
+            | Self::Paused
+            | Self::NotPromotable(_)
+            | Self::Driver(DriverError::Refused("start" | "position", _)) => {
+                format!("{COPY_UNFIT_PREFIX}{self}")
+            }
+            _ => self.to_string(),
+        }
+    }
 }

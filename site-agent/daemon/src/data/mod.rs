@@ -15,4 +15,4 @@ mod promotion;
 mod script;
 mod transport;
 
-pub(crate) use error::{CopyError, DriverError};
+pub(crate) use error::{COPY_UNFIT_PREFIX, CopyError, DriverError};

@@ -88,3 +88,31 @@ fn parse_output(action: &Action, output: &str) -> serde_json::Result<Response> {
         _ => Response::Done,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use tierce_driver_protocol::Peer;
+
+    use super::*;
+
+    #[test]
+    fn fuzzed_script_output_round_trips_or_is_rejected() {
+        let position = r#"{"role": "primary", "system": "7", "warnings": {"slot": "full"},
+            "position": {"timeline": 3, "offset": 9}, "replicas": {"rome~0badcafe": 8}}"#;
+        let samples = [position, r#"{"saved": "/a", "transactions": 3}"#, "12 13"].map(Vec::from);
+        let seed = Action::Seed(Peer { name: "rome".parse().unwrap(), address: String::new() });
+        assert!(parse_output(&Action::Observe, position).is_ok());
+        bolero::check!().for_each(|bytes: &[u8]| {
+            for input in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
+                let text = String::from_utf8_lossy(&input);
+                for action in [&Action::ListProcesses, &Action::Detach, &seed] {
+                    assert!(parse_output(action, &text).is_ok());
+                }
+                if let Ok(Response::Observation(parsed)) = parse_output(&Action::Observe, &text) {
+                    let json = serde_json::to_string(&parsed).unwrap();
+                    assert_eq!(serde_json::from_str::<StoreObservation>(&json).unwrap(), *parsed);
+                }
+            }
+        });
+    }
+}

@@ -726,7 +726,7 @@ async fn run_data_primary_action(
                 Ok(permit) => permit,
                 Err(error) => {
                     return ResourceActionResult::Failed {
-                        reason: error.to_string(),
+                        reason: error.into_start_failure(),
                         is_fatal: true,
                     };
                 }

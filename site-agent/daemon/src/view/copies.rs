@@ -86,6 +86,9 @@ impl AgentSnapshot {
             }
             (CopyRole::Unknown, _) => (CopyState::Unknown, String::new()),
             (CopyRole::Starting, _) => (CopyState::Starting, "it replays its log".to_owned()),
+            (CopyRole::Standby, _) if report.health == StoreHealth::Down => {
+                (CopyState::Starting, "it was the primary".to_owned())
+            }
             (CopyRole::Stopped, _) => (CopyState::Stopped, String::new()),
             (CopyRole::Empty, _) => (CopyState::Empty, "it waits for a primary".to_owned()),
             (_, None) => (CopyState::Standby, "no copy was promoted yet".to_owned()),
@@ -198,14 +201,23 @@ impl AgentSnapshot {
         let (cause, problem, next) = match report.health {
             StoreHealth::Stuck if is_serving_primary(ticket, data, copy) => (
                 Cause::NotRunning,
-                "is stuck: its storage finishes no writes",
-                remedy!("repair the storage; in mode auto, the ticket moves if a standby is fit"),
+                "is stuck: its storage or its server finishes no writes",
+                remedy!("free or repair its disk; in mode auto, a fit standby takes over"),
             ),
             StoreHealth::Stuck => (
                 Cause::StandbyUnfit,
-                "is stuck: its storage finishes no writes",
-                remedy!("repair the storage"),
+                "is stuck: its storage or its server finishes no writes",
+                remedy!("repair it"),
             ),
+            StoreHealth::Unknown
+                if report.driver_error.is_some() && is_serving_primary(ticket, data, copy) =>
+            {
+                (
+                    Cause::NoFailover,
+                    "cannot be observed, so Tierce can neither move it nor drop a lost standby",
+                    remedy!("repair the driver's access to the server; Tierce leaves it running"),
+                )
+            }
             StoreHealth::Busy => (
                 Cause::Site,
                 "is busy: its server refuses clients or answers late",
@@ -248,12 +260,31 @@ impl AgentSnapshot {
                 WarningKind::Archive => remedy!("repair the archive; the server's log says why"),
                 WarningKind::Slot => remedy!("check that slot and its consumer at {copy}"),
                 WarningKind::PendingRestart => Tierce::DataRestart(&ticket.name).into(),
-                WarningKind::Other => remedy!("check the server at {copy}"),
+                WarningKind::Promotion | WarningKind::Other => repair_remedy(copy),
             };
             let text = format!("the copy of {} at {copy}: {warning}", ticket.name);
             ticket_finding(ticket, Severity::Degraded, Cause::Site, text, next)
         });
         findings.collect()
+    }
+
+    /// Returns a finding if each running copy at `site` expects its promotion to fail.
+    pub(super) fn promotion_obstacle(&self, ticket: &Ticket, site: &MemberName) -> Option<Finding> {
+        let data = ticket.data.as_ref()?;
+        let warnings = data.copies_at_sites([site]).into_iter().filter_map(|copy| {
+            let report = self.current_copy_report(data, &copy)?;
+            report.position?;
+            Some(report.warnings.get(&WarningKind::Promotion).cloned().zip(Some(copy)))
+        });
+        let (warning, copy) = warnings.collect::<Option<Vec<_>>>()?.pop()?;
+        let text = format!("{copy} could not promote its copy: {warning}");
+        Some(ticket_finding(
+            ticket,
+            Severity::Degraded,
+            Cause::StandbyUnfit,
+            text,
+            repair_remedy(&copy),
+        ))
     }
 
     /// Returns the warnings about what a move could leave behind: unarchived log, or slots.
@@ -329,6 +360,9 @@ impl AgentSnapshot {
             CopyState::Primary if report.driver_error.is_some() => {
                 let next = remedy!("repair it; at {copy_name}: journalctl -u tierce-agent");
                 (Cause::Site, text, next)
+            }
+            _ if report.driver_error.is_some() && report.streaming => {
+                (Cause::StandbyUnfit, text, repair_remedy(copy_name))
             }
             _ if report.driver_error.is_some() => {
                 let next = remedy!(
@@ -454,4 +488,8 @@ fn is_serving_primary(ticket: &Ticket, data: &ReplicationState, copy: &CopyName)
     data.was_promoted_last(copy)
         && !data.primary_demoted
         && ticket.holder().is_some_and(|grant| copy.is_at_site(grant.site))
+}
+
+fn repair_remedy(copy: &CopyName) -> Remedy {
+    remedy!("repair it; then, at {copy}: {}", Tierce::ConfigCheck)
 }

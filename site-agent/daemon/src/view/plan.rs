@@ -261,6 +261,9 @@ impl AgentSnapshot {
             return Some(unmanaged_resource_finding(from));
         }
         let to = to?;
+        if let Some(finding) = self.promotion_obstacle(ticket, to) {
+            return Some(finding);
+        }
         let fault = self
             .current_fault(ticket, to)
             .filter(|f| f.term().is_none() && f.cause != Cause::Starting)

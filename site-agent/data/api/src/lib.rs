@@ -1,11 +1,11 @@
 //! The trait of a data driver, and the helpers that all drivers share.
 //!
-//! A driver runs as the store's user, on one thread. [`Host`] is its way to the few things that
+//! A driver runs as the store's user, on one thread. [`HelperClient`] provides the few things that
 //! need root. An error reaches the operator as one line, with its causes.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
-pub mod host;
+pub mod helper;
 mod profile;
 pub mod tools;
 
@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 
 pub use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 pub use async_trait::async_trait;
-pub use host::Host;
-pub use profile::{Profile, ServiceUnit};
+pub use helper::HelperClient;
+pub use profile::{Profile, RestartBarrier, ServiceUnit};
 pub use tierce_driver_protocol::{DetachOutcome, Peer, SavedData, StoreSpec, Urgency, setup};
 use tierce_ticket::data::{StandbyName, StoreObservation};
 use tokio::time::Instant;
@@ -43,12 +43,12 @@ pub trait Driver {
     /// # Errors
     ///
     /// Fails if a parameter is invalid.
-    fn new(spec: StoreSpec, host: Host) -> Result<Self>
+    fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self>
     where
         Self: Sized;
 
     /// Reads the store's state, and changes nothing. An error means "unknown". A server that
-    /// refuses the driver is busy, which is not an error (O1). The host detects a stuck store.
+    /// refuses the driver is busy, which is not an error (O1). The worker detects a stuck store.
     async fn observe(&self) -> Result<StoreObservation>;
 
     /// Lists what cannot work in this set-up. Changes nothing, and accepts a stopped store.
@@ -58,6 +58,11 @@ pub trait Driver {
 
     /// Restores Tierce's settings of a running server (O6). Runs every few seconds.
     async fn reconcile(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Replaces `reconcile` for a paused copy. It only bounds the log kept for other copies.
+    async fn release_log(&self) -> Result<()> {
         Ok(())
     }
 

@@ -1,6 +1,8 @@
 //! What root knows about a store. It comes from the configuration alone.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use crate::{Result, ensure};
 
 /// Describes a store, and bounds what its driver can ask of root.
 #[derive(Clone, Debug, Default)]
@@ -15,7 +17,7 @@ pub struct Profile {
     pub process_names: &'static [&'static str],
     /// The text before the data directory in the server's arguments, such as `--datadir=`.
     pub directory_option: &'static str,
-    /// The files that `Host::read_secret` may read as root.
+    /// The files that `HelperClient::read_secret` may read as root.
     pub secret_files: Vec<PathBuf>,
     /// What root may create besides `directory` and `directory.*`, such as a log.
     pub creatable_paths: Vec<PathBuf>,
@@ -23,6 +25,8 @@ pub struct Profile {
     pub unit: Option<ServiceUnit>,
     /// The signal that stops the server without waiting for its clients. Default: SIGTERM.
     pub stop_signal: Option<nix::sys::signal::Signal>,
+    /// Set if another program restarts a server that has ended.
+    pub restart_barrier: Option<RestartBarrier>,
 }
 
 #[derive(Clone, Debug)]
@@ -31,4 +35,28 @@ pub struct ServiceUnit {
     pub name: String,
     /// Further lines for the section `[Service]` of Tierce's drop-in, which lasts until a reboot.
     pub overrides: Vec<String>,
+}
+
+/// Files in the data directory that decide whether a restarted server accepts writes (D3).
+#[derive(Clone, Copy, Debug)]
+pub struct RestartBarrier {
+    /// With this file, the server starts as a standby.
+    pub standby_marker: &'static str,
+    /// Without this file, the server does not start.
+    pub control_file: &'static str,
+}
+
+impl RestartBarrier {
+    /// # Errors
+    ///
+    /// Fails if a server in `directory` could start as a primary.
+    pub fn verify(&self, directory: &Path) -> Result<()> {
+        let has_file = |name| directory.join(name).try_exists();
+        ensure!(
+            has_file(self.standby_marker)? || !has_file(self.control_file)?,
+            "{} is missing, so the server may restart as a primary",
+            self.standby_marker
+        );
+        Ok(())
+    }
 }

@@ -23,10 +23,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until};
 use tierce_driver_api::{
-    Context as _, DetachOutcome, Driver, Error, Host, Peer, Profile, Result, SavedData,
+    Context as _, DetachOutcome, Driver, Error, HelperClient, Peer, Profile, Result, SavedData,
     ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
 };
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation};
@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep};
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
+use crate::standby::ReaderPolicy;
 use crate::status::{FILTER_PROBLEM, LogRecord, ServerStatus};
 
 /// While this file is missing, the server has not been promoted since the driver started it.
@@ -50,7 +51,7 @@ struct CachedOptions {
 pub struct Mariadb {
     spec: StoreSpec,
     settings: Settings,
-    host: Host,
+    helper: HelperClient,
     /// One for `observe` and one for actions, so that both work on a full server.
     idle_sessions: RefCell<Vec<Session>>,
     cached_options: RefCell<CachedOptions>,
@@ -108,7 +109,7 @@ impl Mariadb {
     }
 
     async fn is_running(&self) -> Result<bool> {
-        self.host.is_running(&self.settings.directory).await
+        self.helper.is_running(&self.settings.directory).await
     }
 
     async fn find_problem(&self, session: &mut Session) -> Result<Option<String>> {
@@ -144,7 +145,7 @@ impl Mariadb {
     }
 
     async fn stop_server(&self) -> Result<()> {
-        self.host.signal_server(&self.settings.directory, Signal::SIGTERM).await?;
+        self.helper.signal_server(&self.settings.directory, Signal::SIGTERM).await?;
         let has_stopped = async || Ok(!self.is_running().await?);
         ensure!(wait_until(Duration::from_mins(10), has_stopped).await?, "MariaDB does not stop");
         Ok(())
@@ -189,11 +190,11 @@ impl Driver for Mariadb {
         })
     }
 
-    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+    fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self> {
         Ok(Self {
             settings: Settings::parse(&spec.params)?,
             spec,
-            host,
+            helper,
             idle_sessions: RefCell::default(),
             cached_options: RefCell::default(),
         })
@@ -256,7 +257,7 @@ impl Driver for Mariadb {
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
             if source.is_some_and(|source| !source.is_applying && source.error.is_empty()) {
-                self.stop_following(session).await?;
+                self.stop_following(session, ReaderPolicy::Wait).await?;
             }
             // The ledger drops the standby before the agent switches semi-sync off (D6).
             if !status.is_read_only && !status.semi_sync.is_enabled {
@@ -275,10 +276,10 @@ impl Driver for Mariadb {
         let settings = &self.settings;
         FileChange::Remove(settings.directory.join(PROMOTED_FILE)).apply()?;
         if let Some(folder) = settings.socket.parent().filter(|folder| !folder.exists()) {
-            self.host.change_file(FileChange::CreateDir(folder.into(), 0o755)).await?;
+            self.helper.change_file(FileChange::CreateDir(folder.into(), 0o755)).await?;
         }
         let log_start = self.log_length();
-        self.host.start_server(settings.server_command(), &settings.log).await?;
+        self.helper.start_server(settings.server_command(), &settings.log).await?;
         let answers = async || Ok(self.take_session().await.is_ok());
         let limit = Duration::from_secs(3);
         let has_answered = tokio::time::timeout(limit, wait_until(Duration::MAX, answers)).await;
@@ -301,8 +302,13 @@ impl Driver for Mariadb {
     }
 
     async fn detach(&self) -> Result<DetachOutcome> {
-        self.with_session(async |session| self.stop_following(session).await).await?;
+        self.with_session(async |s| self.stop_following(s, ReaderPolicy::Disconnect).await).await?;
         Ok(DetachOutcome::Detached)
+    }
+
+    async fn prepare(&self, _deadline: Instant) -> Result<()> {
+        while self.measure_catch_up(&self.with_session(Session::status).await?).await.is_some() {}
+        Ok(())
     }
 
     async fn promote(&self, timeline: u32) -> Result<()> {

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use crate::session::{Session, quote};
 use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
+use crate::tools::RemoteServer;
 use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
 
 const READ_LOCK: &str = "flush no_write_to_binlog tables with read lock";
@@ -32,7 +33,7 @@ pub(crate) async fn disable_semi_sync(session: &mut Session) -> Result<()> {
 
 impl Mariadb {
     /// A session takes on `tx_read_only` before its login, so those that are logging in end too.
-    async fn end_client_sessions(&self, session: &mut Session) -> Result<()> {
+    pub(crate) async fn end_client_sessions(&self, session: &mut Session) -> Result<()> {
         let clients = format!(
             "command not in ('Binlog Dump', 'Daemon') and user not in ({}, 'system user')",
             quote(&self.settings.user)
@@ -42,6 +43,29 @@ impl Mariadb {
 
     async fn write_log_record(&self, record: LogRecord) -> Result<()> {
         write_file(&self.settings.directory.join(LOG_RECORD_FILE), record.encode()).await
+    }
+
+    /// Gives the connected standbys a second to apply the present log. If one needs longer, returns
+    /// how many transactions it has applied meanwhile. One that cannot be asked does not count.
+    pub(crate) async fn measure_catch_up(&self, status: &ServerStatus) -> Option<u64> {
+        const APPLIED: &str = "cast(substring_index(@@gtid_slave_pos, '-', -1) as signed)";
+        let wait = format!(
+            "set @before = {APPLIED}; set @late = master_gtid_wait('{}', 1);
+            select {APPLIED} - @before from dual where @late",
+            status.logged.encode()
+        );
+        for (copy, address) in &self.spec.addresses {
+            let query = async {
+                RemoteServer::new(address, self.read_credentials().await?)?.query(&wait).await
+            };
+            if status.replica_hosts.iter().any(|host| host == copy.as_str())
+                && let Ok(Ok(answer)) = timeout(Duration::from_secs(4), query).await
+                && let Ok(count) = answer.trim().parse()
+            {
+                return Some(count);
+            }
+        }
+        None
     }
 
     /// `KILL` ends a commit's wait for the standby, and the commit then succeeds. So a session is
@@ -84,6 +108,8 @@ impl Mariadb {
         blocking(move || Ok(std::fs::write(marker, "")?)).await?;
         let position = status.position();
         if position.timeline != timeline {
+            // A backup's locks would block the update.
+            self.end_client_sessions(session).await?;
             let last = position.offset.max(status.logged.sequence).max(status.applied.sequence);
             let next = last.checked_add(1).context("its sequence numbers are used up")?;
             let was_waiting = status.semi_sync.is_enabled;
@@ -111,10 +137,23 @@ impl Mariadb {
             global rpl_semi_sync_master_wait_no_slave = 1,
             global rpl_semi_sync_master_wait_point = AFTER_SYNC,
             global rpl_semi_sync_master_enabled = 1";
+        // The log that has been sent may still be in TCP's buffers, and commits would queue behind
+        // it. The agent sees that nothing has changed, and asks again.
+        let status = self.with_session(Session::status).await?;
+        if !status.semi_sync.is_enabled
+            && let Some(applied) = self.measure_catch_up(&status).await
+        {
+            let logged = self.with_session(Session::status).await?.logged.sequence;
+            // A slower standby catches up only if commits wait.
+            if applied / 2 > logged.saturating_sub(status.logged.sequence) {
+                return Ok(());
+            }
+        }
         let mut session = self.take_session().await?;
         session.run(&[ENABLE]).await?;
         let status = self.read_status(&mut session).await?;
         if status.is_read_only || status.is_locked || status.has_proof() {
+            self.idle_sessions.borrow_mut().push(session);
             return Ok(());
         }
         acquire_lock(&mut session).await?;

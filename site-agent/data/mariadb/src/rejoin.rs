@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use tierce_driver_api::host::FileChange::{CreateDir, CreateFile, Remove, Rename};
+use tierce_driver_api::helper::FileChange::{CreateDir, CreateFile, Remove, Rename};
 use tierce_driver_api::tools::{run, sibling, timestamp, wait_until};
 use tierce_driver_api::{Context as _, Driver as _, Peer, Result, SavedData, bail, ensure};
 use tierce_ticket::data::Position;
@@ -15,36 +15,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Mariadb;
 use crate::session::{DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, quote};
-use crate::settings::{Settings, path_option, split_address};
+use crate::settings::{Settings, path_option};
 use crate::status::{Gtid, ServerStatus};
-use crate::tools::{run_piped, tool_with_options};
+use crate::tools::{RemoteServer, run_piped};
 
 pub(crate) const STAGING_SUFFIX: &str = "seeding";
 
 /// A new copy is flushed once, when it is complete.
 const NO_SYNC_OPTIONS: [&str; 2] = ["--debug-no-sync", "--innodb-flush-log-at-trx-commit=0"];
 
-/// The primary, reached with MariaDB's own tools, which honour every option in the credentials.
-struct SeedSource<'a> {
-    host: &'a str,
-    port: u16,
-    credentials: String,
-}
-
-impl SeedSource<'_> {
-    fn tool(&self, name: &str) -> Result<Command> {
-        let mut tool = tool_with_options(name, &self.credentials)?;
-        tool.args(["--protocol=tcp", "-h", self.host]);
-        tool.arg(format!("--port={}", self.port));
-        Ok(tool)
-    }
-
-    async fn query(&self, query: &str) -> Result<String> {
-        let mut client = self.tool("mariadb")?;
-        client.args(["--connect-timeout=3", "--skip-print-query-on-error", "-BNe", query]);
-        run_piped(client).await
-    }
-
+impl RemoteServer<'_> {
     /// Returns once the primary has had no session for a minute that may be the dump. The tool
     /// itself would wait for hours for a primary that has lost its power.
     async fn wait_for_lost_dump(&self) {
@@ -107,9 +87,8 @@ pub(crate) fn begins_transaction(line: &[u8]) -> bool {
 
 impl Mariadb {
     /// Refuses a copy that would be inconsistent, or that would overwrite files of the old one.
-    async fn check_seed<'a>(&self, peer: &'a Peer) -> Result<SeedSource<'a>> {
-        let (host, port) = split_address(&peer.address)?;
-        let source = SeedSource { host, port, credentials: self.read_credentials().await? };
+    async fn check_seed<'a>(&self, peer: &'a Peer) -> Result<RemoteServer<'a>> {
+        let source = RemoteServer::new(&peer.address, self.read_credentials().await?)?;
         self.settings.check_layout(&self.settings.read_options().await?)?;
         let problem = source.query(DUMP_PROBLEMS).await?;
         ensure!(problem.is_empty(), "the primary cannot be copied: {}", problem.trim());
@@ -117,7 +96,7 @@ impl Mariadb {
     }
 
     /// Fills a new data directory, with a server that no client can reach.
-    async fn load_dump(&self, source: &SeedSource<'_>, directory: &Path) -> Result<()> {
+    async fn load_dump(&self, source: &RemoteServer<'_>, directory: &Path) -> Result<()> {
         let socket = directory.join("seed.sock");
         let staging = Settings { directory: directory.into(), socket, ..self.settings.clone() };
         let mut install = staging.tool("mariadb-install-db");
@@ -142,7 +121,7 @@ impl Mariadb {
                 "set global gtid_binlog_state = @position",
             ];
             session.run(&statements).await?;
-            self.host.signal_server(directory, Signal::SIGTERM).await
+            self.helper.signal_server(directory, Signal::SIGTERM).await
         };
         tokio::try_join!(serve, load)?;
         Ok(sync_tree(directory)?)
@@ -150,19 +129,19 @@ impl Mariadb {
 
     /// The server of an interrupted attempt may still write there.
     async fn remove_staging(&self, staging: &Path) -> Result<()> {
-        self.host.signal_server(staging, Signal::SIGKILL).await?;
-        wait_until(Duration::from_mins(1), async || Ok(!self.host.is_running(staging).await?))
+        self.helper.signal_server(staging, Signal::SIGKILL).await?;
+        wait_until(Duration::from_mins(1), async || Ok(!self.helper.is_running(staging).await?))
             .await?;
-        self.host.change_file(Remove(staging.into())).await
+        self.helper.change_file(Remove(staging.into())).await
     }
 
     /// Moves the old copy to `old_copy`, but only when the new one is complete.
-    async fn replace_copy(&self, source: &SeedSource<'_>, old_copy: &Path) -> Result<()> {
+    async fn replace_copy(&self, source: &RemoteServer<'_>, old_copy: &Path) -> Result<()> {
         let directory = &self.settings.directory;
         let staging = sibling(directory, STAGING_SUFFIX);
-        self.host.change_file(CreateFile(self.settings.log.clone(), 0o640)).await?;
+        self.helper.change_file(CreateFile(self.settings.log.clone(), 0o640)).await?;
         self.remove_staging(&staging).await?;
-        self.host.change_file(CreateDir(staging.clone(), 0o700)).await?;
+        self.helper.change_file(CreateDir(staging.clone(), 0o700)).await?;
         // The machine may have memory for only one server.
         self.stop_server().await?;
         if let Err(error) = Box::pin(self.load_dump(source, &staging)).await {
@@ -171,9 +150,9 @@ impl Mariadb {
         }
         ensure!(!self.is_running().await?, "somebody has started the old server meanwhile");
         if directory.exists() && fs::read_dir(directory)?.next().is_some() {
-            self.host.change_file(Rename(directory.clone(), old_copy.into())).await?;
+            self.helper.change_file(Rename(directory.clone(), old_copy.into())).await?;
         }
-        self.host.change_file(Rename(staging, directory.clone())).await
+        self.helper.change_file(Rename(staging, directory.clone())).await
     }
 
     /// A failure here must not hide where the old copy is. The agent repeats both steps.
@@ -244,15 +223,15 @@ impl Mariadb {
         let beside = |suffix: &str| sibling(&self.settings.directory, suffix);
         let (partial, saved) =
             (beside("saving"), beside(&format!("saved-{timeline}-{offset}.sql")));
-        self.host.change_file(CreateFile(partial.clone(), 0o600)).await?;
+        self.helper.change_file(CreateFile(partial.clone(), 0o600)).await?;
         let count = self.export_transactions(&status, shared_offset, &partial).await;
         let finish = if count.is_ok() { Rename(partial, saved.clone()) } else { Remove(partial) };
-        self.host.change_file(finish).await?;
+        self.helper.change_file(finish).await?;
         let transactions = Some(count?);
         let old_copy = beside("rewound");
-        self.host.change_file(Remove(old_copy.clone())).await?;
+        self.helper.change_file(Remove(old_copy.clone())).await?;
         self.replace_copy(&source, &old_copy).await?;
-        self.host.change_file(Remove(old_copy)).await?;
+        self.helper.change_file(Remove(old_copy)).await?;
         self.try_start_and_follow(peer).await;
         Ok(SavedData { path: Some(saved), transactions })
     }

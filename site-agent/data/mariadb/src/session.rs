@@ -112,14 +112,18 @@ impl Session {
 
     /// Returns false if the statement has not finished within `limit`.
     pub(crate) async fn try_for(&mut self, limit: Duration, statement: &str) -> Result<bool> {
+        Ok(self.query_for(limit, statement).await?.is_some())
+    }
+
+    async fn query_for(&mut self, limit: Duration, statement: &str) -> Result<Option<Columns>> {
         let seconds = limit.as_secs_f64();
         let bounded = format!(
             "set statement max_statement_time = {seconds}, lock_wait_timeout = {} for {statement}",
             seconds.ceil()
         );
         match self.run(&[&bounded]).await {
-            Err(e) if has_code(&e, &[ER_LOCK_WAIT_TIMEOUT, ER_STATEMENT_TIMEOUT]) => Ok(false),
-            result => result.map(|_| true),
+            Err(e) if has_code(&e, &[ER_LOCK_WAIT_TIMEOUT, ER_STATEMENT_TIMEOUT]) => Ok(None),
+            result => result.map(Some),
         }
     }
 
@@ -176,7 +180,6 @@ impl Session {
         );
         let queries = [
             "show all slaves status",
-            "show master status",
             "select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
                 is_used_lock('tierce') is not null locked, @@log_bin_basename log,
                 @@global.gtid_domain_id domain, @@max_connections max_connections,
@@ -194,6 +197,11 @@ impl Session {
             "show slave hosts",
         ];
         let mut columns = self.run(&queries).await?;
+        // At a primary, this would wait behind commits that wait for a lost standby. It only shows
+        // the filters, which cannot change after the promotion.
+        if columns.flag("read_only")? {
+            columns.0.extend(self.run(&["show master status"]).await?.0);
+        }
         let [names, values] =
             ["Variable_name", "Value"].map(|name| columns.0.remove(name).unwrap_or_default());
         columns.0.extend(names.into_iter().zip(values.into_iter().map(|value| vec![value])));
@@ -224,7 +232,9 @@ impl Session {
                 from mysql.global_priv where json_value(priv, '$.access') & 1 << 33
                 and not (host = 'localhost' and user in ('root', {user})) limit 1)) problem"
         );
-        let problem = self.run(&[&query]).await?.text("problem").to_owned();
+        // A GRANT that waits for a lost standby locks the accounts, and the poll must go on then.
+        let answer = self.query_for(Duration::from_millis(500), &query).await?;
+        let problem = answer.unwrap_or_default().text("problem").to_owned();
         Ok((!problem.is_empty()).then_some(problem))
     }
 }

@@ -117,6 +117,8 @@ pub(crate) struct Options(BTreeMap<String, String>);
 impl Options {
     pub(crate) fn parse(output: &str) -> Self {
         let options = output.lines().filter_map(|line| line.strip_prefix("--"));
+        let options =
+            options.map(|option| option.trim_start_matches("loose").trim_start_matches(['-', '_']));
         let pairs = options.map(|option| option.split_once('=').unwrap_or((option, "ON")));
         Self(pairs.map(|(name, value)| (name.replace('-', "_"), value.to_owned())).collect())
     }
@@ -126,9 +128,15 @@ impl Options {
     }
 
     pub(crate) fn boot_problem(&self) -> Option<&'static str> {
-        let is_on = |name| matches!(self.get(name), Some("ON" | "on" | "1"));
-        (!is_on("read_only") || !is_on("skip_slave_start"))
-            .then_some("it would accept writes after a restart: install 90-tierce.cnf")
+        let is_on = |name| {
+            matches!(self.get(name).map(str::to_lowercase).as_deref(), Some("on" | "1" | "true"))
+        };
+        if !is_on("read_only") || !is_on("skip_slave_start") {
+            return Some("it would accept writes after a restart: install 90-tierce.cnf");
+        }
+        is_on("rpl_semi_sync_slave_enabled").then_some(
+            "a restored backup would acknowledge commits: remove rpl_semi_sync_slave_enabled",
+        )
     }
 }
 

@@ -17,6 +17,7 @@ use crate::rejoin::STAGING_SUFFIX;
 use crate::session::{DUMP_PROBLEMS, Session, is_not_listening, quote};
 use crate::settings::{Options, Settings};
 use crate::status::Columns;
+use crate::tools::RemoteServer;
 
 const OPTION_FILE: &str = "/etc/mysql/mariadb.conf.d/90-tierce.cnf";
 const SHARED_OPTIONS: &str =
@@ -63,14 +64,18 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
     let mut plan = SetupPlan {
         server: format!("MariaDB in {directory}"),
         sites: sites.collect(),
+        leaves_server_stopped: true,
         seed_paths: vec![sibling(&settings.directory, STAGING_SUFFIX)],
         params,
         ..SetupPlan::default()
     };
+    let login = format!("[client]\nuser = tierce\npassword = {}\n", request.password);
     // The credentials are written last.
     let credentials = settings.credentials.display();
     if settings.credentials.exists() {
-        ensure!(options.boot_problem().is_none(), "{credentials} exists already; remove it");
+        let is_repetition =
+            options.boot_problem().is_none() && fs::read_to_string(&settings.credentials)? == login;
+        ensure!(is_repetition, "{credentials} exists already; remove it");
         return Ok(plan);
     }
     settings.check_layout(&options)?;
@@ -91,7 +96,14 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
         None => Columns::default(),
     };
     plan.size_bytes = facts.number("size").unwrap_or(0);
-    let own_options = site_options(request, &options, &facts)?;
+    let mut own_options = site_options(request, &options)?;
+    // A slow name server would keep the standby from connecting. But accounts may need names.
+    let skips_names = if request.is_source {
+        facts.all("named_host").is_empty()
+    } else {
+        source_skips_names(request, &plan, &login).await
+    };
+    own_options.extend(skips_names.then(|| "skip_name_resolve".to_owned()));
     let unused = sibling(&settings.directory, &format!("unused-{}", timestamp()));
     if request.is_source {
         plan.changes
@@ -127,7 +139,6 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
     if !request.is_source && !is_empty {
         replace_with_empty(&settings.directory, &unused, &account).await?;
     }
-    let login = format!("[client]\nuser = tierce\npassword = {}\n", request.password);
     AtomicWrite::durable().create_new().write(&settings.credentials, login)?;
     Ok(plan)
 }
@@ -153,7 +164,19 @@ async fn inspect_server(
     Ok(facts)
 }
 
-fn site_options(request: &SetupRequest, options: &Options, facts: &Columns) -> Result<Vec<String>> {
+/// A standby gets the source's accounts, so its own say nothing. False if no other copy answers.
+async fn source_skips_names(request: &SetupRequest, plan: &SetupPlan, login: &str) -> bool {
+    for (_, address) in plan.sites.iter().filter(|(copy, _)| **copy != request.local_copy) {
+        if let Ok(server) = RemoteServer::new(address, login.to_owned())
+            && let Ok(answer) = server.query("select @@skip_name_resolve").await
+        {
+            return answer.trim() == "1";
+        }
+    }
+    false
+}
+
+fn site_options(request: &SetupRequest, options: &Options) -> Result<Vec<String>> {
     let index = request.hosts.keys().position(|copy| *copy == request.local_copy);
     let mut lines = vec![
         format!("server_id = {}", index.context("this machine has no address")? + 1),
@@ -161,10 +184,6 @@ fn site_options(request: &SetupRequest, options: &Options, facts: &Columns) -> R
     ];
     if matches!(options.get("bind_address"), Some("127.0.0.1" | "localhost" | "::1" | "*")) {
         lines.push("bind_address = *".into());
-    }
-    // A slow name server would keep the standby from connecting. But accounts may need names.
-    if facts.all("named_host").is_empty() {
-        lines.push("skip_name_resolve".into());
     }
     // Backups may depend on the name of an existing log.
     lines.extend(

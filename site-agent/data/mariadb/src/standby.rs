@@ -1,7 +1,7 @@
 //! Starts and ends a standby's replication.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mysql_async::ServerError;
 use tierce_driver_api::tools::{blocking, wait_until};
@@ -13,6 +13,15 @@ use crate::session::{Session, quote};
 use crate::settings::{Options, split_address};
 use crate::status::{FILTER_PROBLEM, RelayLogScan};
 use crate::tools::{run_piped, tool_with_options};
+
+/// What happens to a standby's clients when its applier makes no progress, as behind their locks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReaderPolicy {
+    Wait,
+    Disconnect,
+}
+
+const MAX_APPLIER_STALL: Duration = Duration::from_millis(500);
 
 /// `source` is the quoted name of the connection.
 async fn scan_relay_log(session: &mut Session, source: &str, applied: u64) -> Result<RelayLogScan> {
@@ -40,7 +49,7 @@ async fn scan_relay_log(session: &mut Session, source: &str, applied: u64) -> Re
 impl Mariadb {
     /// Returns the option file for connections to the other sites.
     pub(crate) async fn read_credentials(&self) -> Result<String> {
-        let credentials = self.host.read_secret(&self.settings.credentials).await;
+        let credentials = self.helper.read_secret(&self.settings.credentials).await;
         credentials.context("params.credentials must name an option file in a folder of root")
     }
 
@@ -59,7 +68,11 @@ impl Mariadb {
     ///
     /// The relay log has acknowledged commits. MariaDB deletes it when replication by GTID starts,
     /// as it would after a crash. So a stopped applier is started by file and position.
-    pub(crate) async fn stop_following(&self, session: &mut Session) -> Result<()> {
+    pub(crate) async fn stop_following(
+        &self,
+        session: &mut Session,
+        readers: ReaderPolicy,
+    ) -> Result<()> {
         let status = session.status().await?;
         ensure!(status.is_read_only, "it is a primary");
         let Some(source) = status.source else { return Ok(()) };
@@ -90,9 +103,17 @@ impl Mariadb {
             }
             scan.last_complete_offset
         };
+        let (mut applied, mut progressed_at) = (position.offset, Instant::now());
         let has_applied = async || {
             let status = self.read_status(session).await?;
             let is_done = status.position().offset >= last_offset;
+            if status.position().offset > applied {
+                (applied, progressed_at) = (status.position().offset, Instant::now());
+            } else if readers == ReaderPolicy::Disconnect
+                && progressed_at.elapsed() > MAX_APPLIER_STALL
+            {
+                self.end_client_sessions(session).await?;
+            }
             let source = status.source.context("somebody has removed its source")?;
             ensure!(
                 is_done || source.is_applying,
@@ -110,7 +131,7 @@ impl Mariadb {
     pub(crate) async fn start_following(&self, session: &mut Session, peer: &Peer) -> Result<()> {
         let (host, port) = split_address(&peer.address)?;
         let login = self.read_login().await?;
-        self.stop_following(session).await?;
+        self.stop_following(session, ReaderPolicy::Wait).await?;
         let status = session.status().await?;
         ensure!(!status.has_filter, FILTER_PROBLEM);
         let is_log_newer = status.logged.sequence > status.applied.sequence;

@@ -163,7 +163,7 @@ pub(crate) struct ServerStatus {
     pub has_filter: bool,
     is_full: bool,
     pub semi_sync: SemiSyncStatus,
-    replica_hosts: Vec<String>,
+    pub replica_hosts: Vec<String>,
     has_sent_whole_log: bool,
     pub source: Option<ReplicationSource>,
     pub source_count: usize,
@@ -248,7 +248,9 @@ impl ServerStatus {
         let has_errant_writes = self.logged.server_id == self.server_id
             && !self.owns_timeline
             && self.timeline_start > 0
-            && logged > self.timeline_start.max(applied);
+            && logged > self.timeline_start
+            // A `follow` that comes before the next poll makes both equal.
+            && logged >= applied;
         let (timeline, offset) = if let Some(offset) = self.offset_after_reset() {
             (self.timeline, offset)
         } else if has_errant_writes || self.was_log_reset() {
@@ -335,7 +337,8 @@ impl ServerStatus {
             if count > 1 {
                 observation.duplicate_replicas.insert(name.clone());
             }
-            if count > 0 && keeps_up && !self.was_log_reset() {
+            // A restored backup has the standby's name too, but commits would wait for it in vain.
+            if count > 0 && semi_sync.client_count > 0 && keeps_up && !self.was_log_reset() {
                 observation.replicas.insert(name, acknowledged);
             }
         }

@@ -42,6 +42,7 @@ fn position_counts_only_what_the_copy_surely_has() {
         ("applying", STANDBY, "", 3, 49),
         ("stopped applier", STANDBY, "Slave_SQL_Running=No", 3, 50),
         ("written by root", STANDBY, "logged=0-2-50", 0, 50),
+        ("written just before a follow", STANDBY, "logged=0-2-50;applied=0-2-50", 0, 50),
         ("reset standby", STANDBY, "created=8", 0, 50),
     ] {
         let position = observe(&format!("{role};{changes}")).unwrap().position;
@@ -63,6 +64,7 @@ fn standby_is_synchronous_only_with_a_current_proof() {
         ("overdue=77", "rome", None),
         ("Host=spare", "rome", None),
         ("semi_sync=0", "", Some(0)),
+        ("semi_sync=0;Rpl_semi_sync_master_clients=0", "", None),
         ("semi_sync=0;caught_up=0", "", None),
     ] {
         let observation = observe(changes).unwrap();
@@ -98,6 +100,18 @@ fn relay_log_scan_skips_incomplete_transactions() {
         }
         let found = (scan.last_complete_offset, scan.first_unapplied.map(|first| first.byte));
         assert_eq!(found, (last, first), "{events}");
+    }
+}
+
+#[test]
+fn option_files_must_not_enable_acknowledgements() {
+    for (option, is_refused) in [
+        ("rpl_semi_sync_slave_enabled=OFF", false),
+        ("rpl_semi_sync_slave_enabled", true),
+        ("loose-rpl-semi-sync-slave-enabled=True", true),
+    ] {
+        let options = Options::parse(&format!("--read-only\n--skip-slave-start\n--{option}"));
+        assert_eq!(options.boot_problem().is_some(), is_refused, "{option}");
     }
 }
 

@@ -6,6 +6,35 @@ use std::process::{Command, Stdio};
 use tierce_driver_api::tools::first_error;
 use tierce_driver_api::{Context as _, Result, bail, ensure};
 
+use crate::settings::split_address;
+
+/// Another copy's server. MariaDB's own tools reach it, and honour all options in the credentials.
+pub(crate) struct RemoteServer<'a> {
+    host: &'a str,
+    port: u16,
+    credentials: String,
+}
+
+impl<'a> RemoteServer<'a> {
+    pub(crate) fn new(address: &'a str, credentials: String) -> Result<Self> {
+        let (host, port) = split_address(address)?;
+        Ok(Self { host, port, credentials })
+    }
+
+    pub(crate) fn tool(&self, name: &str) -> Result<Command> {
+        let mut tool = tool_with_options(name, &self.credentials)?;
+        tool.args(["--protocol=tcp", "-h", self.host]);
+        tool.arg(format!("--port={}", self.port));
+        Ok(tool)
+    }
+
+    pub(crate) async fn query(&self, query: &str) -> Result<String> {
+        let mut client = self.tool("mariadb")?;
+        client.args(["--connect-timeout=3", "--skip-print-query-on-error", "-BNe", query]);
+        run_piped(client).await
+    }
+}
+
 /// Only root may be able to read the credentials, so a tool gets them through a pipe.
 pub(crate) fn tool_with_options(name: &str, option_file: &str) -> Result<Command> {
     ensure!(option_file.len() <= 4096, "params.credentials must not be longer than 4 KiB");

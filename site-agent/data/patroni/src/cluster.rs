@@ -33,6 +33,16 @@ pub(crate) struct DynamicConfig {
     pause: Value,
 }
 
+impl DynamicConfig {
+    /// True if Patroni starts a stopped leader as a standby that follows nobody.
+    pub(crate) fn is_idle(&self) -> bool {
+        let command = self.standby_cluster["restore_command"].as_str().unwrap_or_default();
+        (command == StandbyMode::Idle.to_string() || command.starts_with(DETACHED_PREFIX))
+            && self.standby_cluster["host"].is_null()
+            && !is_on(&self.pause)
+    }
+}
+
 fn is_on(setting: &Value) -> bool {
     let text = setting.to_string().to_lowercase();
     ["true", "on", "yes", "1", "quorum"].contains(&text.trim_matches('"'))
@@ -215,6 +225,17 @@ mod tests {
         assert_eq!(host(StandbyMode::Idle, &standby), Some(Value::Null));
         assert_eq!(host(following(), &standby), Some(json!("db.example")));
         assert!(["", "a b", "a:x", "::1"].iter().all(|text| text.parse::<Endpoint>().is_err()));
+    }
+
+    #[test]
+    fn a_start_has_nothing_to_change_during_a_promotion() {
+        let primary = DynamicConfig::default();
+        let config = |mode: StandbyMode| -> DynamicConfig {
+            serde_json::from_value(mode.to_patch(&primary)).unwrap()
+        };
+        assert!(config(StandbyMode::Idle).is_idle() && config(StandbyMode::Detached(1)).is_idle());
+        let paused = DynamicConfig { pause: json!(true), ..config(StandbyMode::Idle) };
+        assert!(!paused.is_idle() && !config(following()).is_idle() && !primary.is_idle());
     }
 
     #[test]

@@ -41,6 +41,7 @@ pub(crate) struct Credentials {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct PostgresqlSection {
+    config_dir: Option<PathBuf>,
     pre_promote: String,
     use_pg_rewind: Flag,
     remove_data_directory_on_diverged_timelines: Flag,
@@ -80,6 +81,14 @@ impl PatroniConfig {
             cafile: client.cafile.or(server.cafile).or(server.certfile),
             ..client
         }
+    }
+
+    pub(crate) fn server_config_file(&self, data_dir: &Path) -> PathBuf {
+        self.postgresql.config_dir.as_deref().unwrap_or(data_dir).join("postgresql.conf")
+    }
+
+    pub(crate) fn replication_user(&self) -> Option<&str> {
+        self.postgresql.authentication.get("replication")?.get("username")?.as_deref()
     }
 
     /// Returns libpq's variables for `replication` or `rewind`, or else for the superuser.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{run, write_file};
 use tierce_driver_api::{Context as _, Result, async_trait, bail, ensure};
 use tierce_postgresql::control::ClusterState;
@@ -95,12 +95,12 @@ impl DataDirectory {
 
 #[async_trait(?Send)]
 impl Supervisor for DataDirectory {
-    async fn halt(&self, patience: Duration) -> Result<LocalServer> {
-        self.server().stop(patience).await?;
+    async fn halt(&self, timeout: Duration) -> Result<LocalServer> {
+        self.server().stop(timeout).await?;
         if !self.is_hidden() {
             self.hide().await?;
             tokio::time::sleep(START_DELAY).await;
-            self.server().stop(patience).await?;
+            self.server().stop(timeout).await?;
         }
         Ok(self.server())
     }

@@ -9,12 +9,13 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod check;
 mod cluster;
 mod config;
 mod directory;
 mod rest;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -22,24 +23,25 @@ use std::time::{Duration, UNIX_EPOCH};
 use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
 use serde_json::{Value, json};
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, wait_until};
 use tierce_driver_api::{
-    Context as _, DetachOutcome, Driver, Host, Peer, Profile, Result, SavedData, StoreSpec,
-    Urgency, async_trait, bail, ensure,
+    Context as _, DetachOutcome, Driver, HelperClient, Peer, Profile, RestartBarrier, Result,
+    SavedData, StoreSpec, Urgency, async_trait, bail, ensure,
 };
+use tierce_postgresql::archive::{Archive, ArchiveTask};
 use tierce_postgresql::control::{ClusterState, PostmasterStatus};
-use tierce_postgresql::observe::Observer;
-use tierce_postgresql::peer::Peer as RemoteServer;
+use tierce_postgresql::observe::{ServerStatus, StatusReader};
+use tierce_postgresql::remote::RemoteServer;
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::{Session, quote_literal};
 use tierce_postgresql::{prepare, rejoin, synchronous};
-use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation};
+use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, StoreWarnings, WarningKind};
 use tierce_ticket::ids::CopyName;
 use tokio::time::{Instant, sleep, timeout_at};
 use ureq::http::Method;
 
-use crate::cluster::{Cluster, DETACHED_PREFIX, Endpoint, Membership, StandbyMode};
+use crate::cluster::{Cluster, DETACHED_PREFIX, DynamicConfig, Endpoint, Membership, StandbyMode};
 use crate::config::PatroniConfig;
 use crate::directory::DataDirectory;
 use crate::rest::{REQUEST_TIMEOUT, RestClient};
@@ -51,9 +53,13 @@ const SOLE_POLL_INTERVAL: Duration = Duration::from_secs(4);
 const START_TIMEOUT: Duration = Duration::from_secs(6);
 const REJOIN_START_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_TIMEOUT: Duration = Duration::from_mins(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const STREAMING_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+const RESTART_BARRIER: RestartBarrier =
+    RestartBarrier { standby_marker: "standby.signal", control_file: "global/pg_control" };
 
 /// A receiver says "streaming" even before its upstream refuses the request.
 const IS_STREAMING: &str = "exists (select from pg_stat_wal_receiver join pg_stat_activity
@@ -65,7 +71,10 @@ const HAS_NO_UPSTREAM: &str = "current_setting('primary_conninfo') = ''";
 pub struct Patroni {
     spec: StoreSpec,
     directory: DataDirectory,
-    observer: Observer,
+    status_reader: StatusReader,
+    archive_task: ArchiveTask,
+    /// What the last `reconcile` has found.
+    warnings: RefCell<StoreWarnings>,
     /// When Patroni last answered without a problem.
     healthy_at: Cell<Option<Instant>>,
     /// The upstream has removed the log after this offset.
@@ -78,12 +87,12 @@ impl Patroni {
     }
 
     async fn session(&self) -> Result<Session> {
-        self.observer.session(&self.server()).await
+        self.status_reader.session(&self.server()).await
     }
 
     /// False without an answer, because Patroni may restart the server at any time.
-    async fn holds(&self, condition: &str) -> bool {
-        async { self.session().await?.holds(condition).await }.await.unwrap_or(false)
+    async fn is_true(&self, condition: &str) -> bool {
+        async { self.session().await?.query_bool(condition).await }.await.unwrap_or(false)
     }
 
     fn config_file(&self) -> &Path {
@@ -133,6 +142,16 @@ impl Patroni {
         }
     }
 
+    async fn server_problems(&self, session: &Session) -> Result<StoreWarnings> {
+        let config = PatroniConfig::load(self.config_file())?;
+        check::find_problems(session, config.replication_user().unwrap_or("any role")).await
+    }
+
+    fn archive(&self) -> Result<Archive> {
+        let (server, config) = (self.server(), PatroniConfig::load(self.config_file())?);
+        Archive::load(&server, &config.server_config_file(&server.directory))
+    }
+
     /// Returns the cluster, and what makes a promotion in it unsafe.
     async fn inspect_cluster(&self, timeout: Duration) -> Result<(Cluster, Option<String>)> {
         let client = self.rest_client(timeout)?;
@@ -170,7 +189,8 @@ impl Patroni {
     }
 
     async fn leader(&self) -> Result<Option<String>> {
-        let cluster: Cluster = self.rest_client(REQUEST_TIMEOUT)?.get_patiently("/cluster").await?;
+        let cluster: Cluster =
+            self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/cluster").await?;
         Ok(cluster.leader().map(str::to_owned))
     }
 
@@ -184,7 +204,7 @@ impl Patroni {
 
     async fn set_mode(&self, mode: &StandbyMode) -> Result<()> {
         let client = self.rest_client(REQUEST_TIMEOUT)?;
-        client.patch_config(&mode.to_patch(&client.get_patiently("/config").await?)).await
+        client.patch_config(&mode.to_patch(&client.get_with_retries("/config").await?)).await
     }
 
     /// Changes nothing if another member leads, and then returns that member.
@@ -200,6 +220,10 @@ impl Patroni {
     async fn set_upstream(&self, upstream: &Peer) -> Result<String> {
         let mode = StandbyMode::Following(upstream.name.clone(), upstream.address.parse()?);
         change_file(FileChange::CreateFile(self.following_marker(), 0o600)).await?;
+        // The upstream may be taking the key right now, and must not be told to follow itself.
+        if upstream.name.site() == self.spec.local_copy.site() && self.leader().await?.is_none() {
+            return Ok("true".to_owned());
+        }
         let leader = self.set_mode_unless_led(&mode).await?;
         let is_own_leader = leader.as_deref() == Some(upstream.name.as_str());
         Ok(if is_own_leader { "true".to_owned() } else { mode_condition(&mode) })
@@ -212,7 +236,7 @@ impl Patroni {
         let lock = server.lock_file().filter(|lock| lock.status == PostmasterStatus::Stopping);
         let Some(lock) = lock else { return Ok(false) };
         Ok(server.control_data().await?.state == ClusterState::ShutDownInRecovery
-            && server.host.server_pids(&server.directory).await?.contains(&lock.pid))
+            && server.helper.server_pids(&server.directory).await?.contains(&lock.pid))
     }
 
     async fn cancel_promotion(&self) -> Result<()> {
@@ -222,7 +246,16 @@ impl Patroni {
 
     async fn await_start(&self, timeout: Duration) -> Result<()> {
         let has_started = wait_until(timeout, async || self.server().is_running().await).await?;
-        ensure!(has_started, "Patroni does not start PostgreSQL; see the log of Patroni");
+        if has_started {
+            return Ok(());
+        }
+        // A slow start is no failure, which would keep the primary off this node for a minute.
+        let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
+        ensure!(
+            matches!(status["state"].as_str(), Some("starting" | "restarting"))
+                || self.server().is_running().await?,
+            "Patroni does not start PostgreSQL; see the log of Patroni"
+        );
         Ok(())
     }
 
@@ -247,17 +280,19 @@ async fn change_file(change: FileChange) -> Result<()> {
 #[async_trait(?Send)]
 impl Driver for Patroni {
     fn profile(spec: &StoreSpec) -> Result<Profile> {
-        LocalServer::profile(spec)
+        Ok(Profile { restart_barrier: Some(RESTART_BARRIER), ..LocalServer::profile(spec)? })
     }
 
-    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+    fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self> {
         let name = &spec.local_copy;
         ensure!(name.as_str().len() < 64, "PostgreSQL allows 63 bytes for {name}; shorten it");
-        let directory = DataDirectory(LocalServer::new(&spec, host)?);
+        let directory = DataDirectory(LocalServer::new(&spec, helper)?);
         Ok(Self {
             spec,
             directory,
-            observer: Observer::default(),
+            status_reader: StatusReader::default(),
+            archive_task: ArchiveTask::default(),
+            warnings: RefCell::default(),
             healthy_at: Cell::default(),
             unreachable_offset: Cell::default(),
         })
@@ -277,7 +312,7 @@ impl Driver for Patroni {
         }
         let others = self.spec.other_copies().count();
         let observation = self
-            .observer
+            .status_reader
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
         let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
@@ -289,6 +324,7 @@ impl Driver for Patroni {
             elected: membership.is_elected(),
             problem,
             needs_seed,
+            warnings: self.warnings.borrow().clone(),
             ..observation
         })
     }
@@ -303,22 +339,51 @@ impl Driver for Patroni {
         if let Ok((_, problem)) = self.inspect_cluster(REQUEST_TIMEOUT).await {
             problems.extend(problem);
         }
+        if let Ok(session) = self.server().connect().await
+            && let Ok(found) = self.server_problems(&session).await
+        {
+            problems.extend(found.into_values());
+        }
         Ok(problems)
+    }
+
+    async fn reconcile(&self) -> Result<()> {
+        let (server, session) = (self.server(), self.session().await?);
+        if !server.is_marked_standby() {
+            server.mark_standby().await?;
+        }
+        let (archive, mut warnings) = (self.archive()?, self.server_problems(&session).await?);
+        warnings.extend(archive.warning()?.map(|text| (WarningKind::Archive, text)));
+        self.warnings.replace(warnings);
+        self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?)
     }
 
     async fn start(&self) -> Result<()> {
         if !wait_until(SHUTDOWN_GRACE, async || Ok(!self.hangs_in_shutdown().await?)).await? {
             let server = self.server();
-            server.host.signal_server(&server.directory, Signal::SIGQUIT).await?;
+            server.helper.signal_server(&server.directory, Signal::SIGQUIT).await?;
         }
         self.directory.reveal()?;
         self.cancel_promotion().await?;
-        self.set_mode_unless_led(&StandbyMode::Idle).await?;
+        if self.server().is_marked_standby() && !self.server().is_running().await? {
+            let _ = self.server().forbid_commits().await; // saves `follow` a reload
+        }
+        let client = self.rest_client(REQUEST_TIMEOUT)?;
+        if client.get_with_retries::<DynamicConfig>("/config").await?.is_idle() {
+            // A leader stops its server to hand its key over. A change could arrive after that, and
+            // break its successor's promotion. A patch without an effect only wakes Patroni up.
+            client.patch_config(&json!({"pause": null})).await?;
+        } else {
+            self.set_mode_unless_led(&StandbyMode::Idle).await?;
+        }
         self.await_start(START_TIMEOUT).await
     }
 
     async fn restart(&self) -> Result<()> {
-        ensure!(self.session().await?.holds("pg_is_in_recovery()").await?, "it is the primary");
+        ensure!(
+            self.session().await?.query_bool("pg_is_in_recovery()").await?,
+            "it is the primary"
+        );
         let client = self.rest_client(RESTART_TIMEOUT)?;
         let result = client.send(Method::POST, "/restart", Some(&json!({}))).await;
         result.map(drop).context("Patroni has not restarted PostgreSQL; see the log of Patroni")
@@ -327,25 +392,29 @@ impl Driver for Patroni {
     async fn follow(&self, upstream: &Peer) -> Result<()> {
         self.unreachable_offset.set(None);
         let session = self.session().await?;
-        session.set_system("synchronous_standby_names", NO_TICKET).await?;
+        // Patroni rewrites `postgresql.conf` in place. A reload in that moment reads an empty file,
+        // which ends the stream and so takes the copy out of the synchronous set.
+        if session.value::<String>("show synchronous_standby_names").await? != NO_TICKET {
+            session.set_system("synchronous_standby_names", NO_TICKET).await?;
+        }
         let offset = session.value(&format!("select {REPLAYED_OFFSET}")).await?;
         let is_applied = self.set_upstream(upstream).await?;
         let is_done = format!("{is_applied} and {IS_STREAMING}");
-        if wait_until(STREAMING_TIMEOUT, async || Ok(self.holds(&is_done).await)).await? {
+        if wait_until(STREAMING_TIMEOUT, async || Ok(self.is_true(&is_done).await)).await? {
             return Ok(());
         }
         let (name, file) = (&upstream.name, self.config_file().display());
         if let Some(leader) = self.other_leader().await? {
             ensure!(
-                self.holds(&is_applied).await,
+                self.is_true(&is_applied).await,
                 "Patroni's leader {leader} does not follow {name}; repair that copy, or type: \
                  patronictl -c {file} switchover"
             );
         }
         let (server, remote) = (self.server(), self.remote_server(upstream)?);
         remote.identify(&server).await?;
-        if self.observer.find_removed_segment(&server, &remote, offset).await?.is_some()
-            && self.holds(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
+        if self.status_reader.find_removed_segment(&server, &remote, offset).await?.is_some()
+            && self.is_true(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
         {
             self.unreachable_offset.set(Some(offset));
             bail!("the log that it needs has already been removed at {name}; reseed this copy");
@@ -363,7 +432,7 @@ impl Driver for Patroni {
             if self.set_mode_unless_led(&mode).await?.is_some() {
                 return Ok(DetachOutcome::NotElected);
             }
-            if wait_until(POLL_TIMEOUT, async || Ok(self.holds(&is_applied).await)).await? {
+            if wait_until(POLL_TIMEOUT, async || Ok(self.is_true(&is_applied).await)).await? {
                 break;
             }
         }
@@ -379,13 +448,25 @@ impl Driver for Patroni {
     /// stays until its `ttl` ends. The timeout of the resource's start ends this wait.
     async fn elect(&self) -> Result<()> {
         self.set_mode(&StandbyMode::Idle).await?;
-        let (client, name) = (self.rest_client(POLL_TIMEOUT)?, self.spec.local_copy.as_str());
-        while self.leader().await?.as_deref() != Some(name) {
-            // Patroni keeps the request, and answers only after the election.
-            let _ = client.send(Method::POST, "/failover", Some(&json!({"candidate": name}))).await;
-            sleep(ELECTION_RETRY_INTERVAL).await;
+        let (client, name) = (self.rest_client(FAILOVER_TIMEOUT)?, self.spec.local_copy.as_str());
+        // Patroni answers a second or more after the election, or when it has dropped the request.
+        let request_repeatedly = async {
+            loop {
+                let _ =
+                    client.send(Method::POST, "/failover", Some(&json!({"candidate": name}))).await;
+                sleep(ELECTION_RETRY_INTERVAL).await;
+            }
+        };
+        let election = async {
+            while self.leader().await?.as_deref() != Some(name) {
+                sleep(ELECTION_RETRY_INTERVAL).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = election => result,
+            () = request_repeatedly => Ok(()),
         }
-        Ok(())
     }
 
     async fn prepare(&self, deadline: Instant) -> Result<()> {
@@ -401,12 +482,13 @@ impl Driver for Patroni {
             "current_setting('restore_command') like '{DETACHED_PREFIX}%' and {HAS_NO_UPSTREAM}"
         );
         ensure!(
-            self.other_leader().await?.is_none() && session.holds(&is_detached).await?,
+            self.other_leader().await?.is_none() && session.query_bool(&is_detached).await?,
             "the Patroni cluster has changed during the promotion; see: patronictl -c {} list",
             self.config_file().display()
         );
+        self.archive_task.cancel();
         server.complete_fork_segments().await?;
-        server.reserve_timelines(self.observer.timeline(&server).await?, timeline).await?;
+        server.reserve_timelines(self.status_reader.timeline(&server).await?, timeline).await?;
         let permit: String = lock.split_inclusive('\n').take(3).collect();
         tokio::fs::write(self.permit_file(), permit).await?;
         self.rest_client(REQUEST_TIMEOUT)?.patch_config(&json!({"standby_cluster": null})).await?;
@@ -426,11 +508,7 @@ impl Driver for Patroni {
     async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
         let server = self.server();
         server.demote(deadline.saturating_duration_since(Instant::now())).await?;
-        ensure!(
-            server.is_marked_standby() || !server.directory.join("global/pg_control").exists(),
-            "standby.signal is missing, so Patroni may restart the server as a primary"
-        );
-        Ok(())
+        RESTART_BARRIER.verify(&server.directory)
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
@@ -440,7 +518,9 @@ impl Driver for Patroni {
     async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
         let remote = self.remote_server(source)?;
+        self.archive()?.save_backlog().await?;
         let saved = rejoin::rewind(&self.server(), &remote, &self.directory, shared_offset).await?;
+        let _ = self.archive().and_then(|archive| archive.forget_backlog());
         self.start_rejoined(source).await;
         Ok(saved)
     }
@@ -449,7 +529,7 @@ impl Driver for Patroni {
         self.directory.ensure_can_hide()?;
         let (server, remote) = (self.server(), self.remote_server(source)?);
         let (system, _) = remote.identify(&server).await?;
-        let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_patiently("/patroni").await?;
+        let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
         // Patroni exits if the data directory does not match the identifier in etcd.
         ensure!(
             status["database_system_identifier"].as_str().is_none_or(|known| known == system),
@@ -457,6 +537,8 @@ impl Driver for Patroni {
              move {} away, and start Patroni as a standby cluster",
             server.home.display()
         );
+        // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
+        let _ = async { self.archive()?.save_backlog().await }.await;
         let saved = rejoin::seed(&server, &remote, &self.directory).await?;
         self.start_rejoined(source).await;
         Ok(saved)

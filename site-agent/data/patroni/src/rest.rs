@@ -74,7 +74,7 @@ impl RestClient {
         Ok(serde_json::from_str(&self.send(Method::GET, path, None).await?)?)
     }
 
-    pub(crate) async fn get_patiently<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+    pub(crate) async fn get_with_retries<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.retry(async || self.get(path).await).await
     }
 

@@ -3,21 +3,25 @@
 //! A standby does not archive, and recycles what it had left to archive as a primary. So the driver
 //! copies that backlog into a spool, and runs `archive_command` itself.
 
+use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_driver_api::host::FileChange;
-use tierce_driver_api::tools::blocking;
-use tierce_driver_api::{Context as _, Host, Result, ensure};
+use tierce_driver_api::helper::FileChange;
+use tierce_driver_api::tools::{blocking, write_file};
+use tierce_driver_api::{Context as _, HelperClient, Result, ensure};
 use tierce_sys::fs::{rename_durably, sync_dir};
 use tierce_sys::process::ProgramRunner;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::Postgresql;
+use crate::conf_file::Configuration;
 use crate::lsn::history_file;
-use crate::server::{available_bytes, list_stems, remove_file};
+use crate::observe::ServerStatus;
+use crate::server::{LocalServer, available_bytes, list_stems, remove_file};
 
 /// An archive that was lost with the primary's site delays a promotion by this much.
 const HISTORY_LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -27,11 +31,12 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 const SPOOL_RESERVE_BYTES: u64 = 256 << 20;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Archive {
-    host: Host,
+pub struct Archive {
+    helper: HelperClient,
     data_dir: PathBuf,
     /// Has the layout of `pg_wal`, because pgBackRest reads `archive_status` beside a segment.
     spool: PathBuf,
+    pub(crate) is_enabled: bool,
     /// Only the primary archives. With `archive_mode = always`, the server needs no help.
     is_primary_only: bool,
     archive_command: Option<String>,
@@ -41,15 +46,39 @@ pub(crate) struct Archive {
 impl Postgresql {
     pub(crate) fn archive(&self) -> Result<Archive> {
         let configuration = self.operator_configuration()?;
-        let get = |name| configuration.get(name).filter(|value| !value.is_empty());
+        let restore = configuration.get("restore_command");
+        let restore = restore.filter(|command| !command.is_empty() && !self.spec.is_trial);
         Ok(Archive {
-            host: self.server.host.clone(),
-            data_dir: self.server.directory.clone(),
-            spool: self.server.beside("unarchived"),
-            is_primary_only: configuration.flag("archive_mode") == Some(true),
-            archive_command: get("archive_command").map(str::to_owned),
-            restore_command: get("restore_command").filter(|_| !self.spec.is_trial).map(Into::into),
+            restore_command: restore.map(str::to_owned),
+            ..Archive::new(&self.server, &configuration)
         })
+    }
+}
+
+/// Archives a former primary's backlog in the background.
+#[derive(Debug, Default)]
+pub struct ArchiveTask(RefCell<Option<JoinHandle<Result<()>>>>);
+
+impl ArchiveTask {
+    /// # Errors
+    ///
+    /// Fails if the backlog cannot be listed.
+    pub fn start_if_needed(&self, archive: Archive, status: &ServerStatus) -> Result<()> {
+        let mut task = self.0.borrow_mut();
+        task.take_if(|task| task.is_finished());
+        // A standby without an upstream may be promoted again, and then archives by itself.
+        let has_upstream = status.is_standby && !status.conninfo.is_empty();
+        if task.is_none() && archive.has_work(has_upstream)? {
+            *task = Some(tokio::task::spawn_local(archive.drain(has_upstream)));
+        }
+        Ok(())
+    }
+
+    /// Must precede a promotion, because the server's archiver then takes `pg_wal` over.
+    pub fn cancel(&self) {
+        if let Some(task) = self.0.take() {
+            task.abort();
+        }
     }
 }
 
@@ -75,8 +104,28 @@ fn mark_done(wal_dir: &Path, file: &str) -> Result<()> {
     Ok(rename_durably(&status_file(wal_dir, file, "ready"), &status_file(wal_dir, file, "done"))?)
 }
 
+#[expect(clippy::missing_errors_doc, reason = "each passes on the error of a file")]
 impl Archive {
-    fn wal_dir(&self) -> PathBuf {
+    fn new(server: &LocalServer, configuration: &Configuration) -> Self {
+        let command = configuration.get("archive_command").filter(|command| !command.is_empty());
+        Self {
+            helper: server.helper.clone(),
+            data_dir: server.directory.clone(),
+            spool: server.beside("unarchived"),
+            is_enabled: configuration.get("archive_mode").is_some()
+                && configuration.flag("archive_mode") != Some(false),
+            is_primary_only: configuration.flag("archive_mode") == Some(true),
+            archive_command: command.map(str::to_owned),
+            restore_command: None,
+        }
+    }
+
+    /// Reads the settings from `postgresql.conf`. The result ignores `restore_command`.
+    pub fn load(server: &LocalServer, config_file: &Path) -> Result<Self> {
+        Ok(Self::new(server, &Configuration::read(config_file, &server.directory)?))
+    }
+
+    pub(crate) fn wal_dir(&self) -> PathBuf {
         self.data_dir.join("pg_wal")
     }
 
@@ -92,7 +141,7 @@ impl Archive {
     pub(crate) async fn contains(&self, file: &str) -> bool {
         let Some(command) = &self.restore_command else { return false };
         // Backups skip a name with this beginning.
-        let relative = Path::new("pg_wal/pgsql_tmp.tierce");
+        let relative = &PathBuf::from(format!("pg_wal/pgsql_tmp.tierce.{file}.tmp"));
         let target = self.data_dir.join(relative);
         let _ = remove_file(&target).await;
         let is_found = self.run(command, file, relative).await.unwrap_or(false) && target.exists();
@@ -132,7 +181,7 @@ impl Archive {
             || is_standby && !self.server_backlog()?.is_empty())
     }
 
-    pub(crate) fn warning(&self) -> Result<Option<String>> {
+    pub fn warning(&self) -> Result<Option<String>> {
         let is_overdue = |wal_dir: &Path, backlog: Vec<String>| {
             let age = backlog.first().and_then(|file| {
                 status_file(wal_dir, file, "ready").metadata().ok()?.modified().ok()?.elapsed().ok()
@@ -150,10 +199,10 @@ impl Archive {
     }
 
     /// Copies the backlog of a former primary into the spool.
-    pub(crate) async fn save_backlog(&self) -> Result<()> {
+    pub async fn save_backlog(&self) -> Result<()> {
         for file in self.server_backlog()? {
             let (wal_dir, spool) = (self.wal_dir(), self.spool.clone());
-            self.host.change_file(FileChange::CreateDir(spool.clone(), 0o700)).await?;
+            self.helper.change_file(FileChange::CreateDir(spool.clone(), 0o700)).await?;
             let save = blocking(move || {
                 let status_dir = spool.join("archive_status");
                 fs::create_dir_all(&status_dir)?;
@@ -180,8 +229,24 @@ impl Archive {
         Ok(())
     }
 
+    pub(crate) fn can_read_and_write(&self) -> bool {
+        self.archive_command.is_some() && self.restore_command.is_some()
+    }
+
+    /// Adds a file to the spool, unless one of that name waits there.
+    pub(crate) async fn enqueue(&self, file: &str, content: &str) -> Result<()> {
+        let ready = status_file(&self.spool, file, "ready");
+        if ready.exists() {
+            return Ok(());
+        }
+        self.helper.change_file(FileChange::CreateDir(self.spool.clone(), 0o700)).await?;
+        tokio::fs::create_dir_all(self.spool.join("archive_status")).await?;
+        write_file(&self.spool.join(file), content).await?;
+        write_file(&ready, "").await
+    }
+
     /// A rewind also copies the marks of the primary's backlog, which the primary archives itself.
-    pub(crate) fn forget_backlog(&self) -> Result<()> {
+    pub fn forget_backlog(&self) -> Result<()> {
         self.server_backlog()?.iter().try_for_each(|file| mark_done(&self.wal_dir(), file))
     }
 

@@ -9,6 +9,7 @@ use crate::slots::{CANNOT_FOLLOW, Slot};
 use crate::{Postgresql, rejoin};
 
 const MIN_VERSION: u32 = 14;
+pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on, or a promotion fails";
 
 pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usize) -> Vec<String> {
     let is_set = |name: &str| settings.get(name).is_some_and(|value| !value.is_empty());
@@ -18,14 +19,14 @@ pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usiz
     let rules = [
         (settings.get("wal_level") == Some("minimal"), "wal_level must be replica or logical"),
         (is_off("full_page_writes"), "full_page_writes must be on, or a rewind fails"),
-        (is_off("allow_alter_system"), "allow_alter_system must be on, or a promotion fails"),
+        (is_off("allow_alter_system"), NEEDS_ALTER_SYSTEM),
         (
             settings.get("unix_socket_directories") == Some(""),
             "unix_socket_directories must not be empty, because Tierce logs in there",
         ),
         (
             delay.contains(|digit| matches!(digit, '1'..='9')),
-            "recovery_min_apply_delay would delay a failover; remove it",
+            "recovery_min_apply_delay would delay a failover, so Tierce overrides it; remove it",
         ),
         (
             targets.iter().any(|kind| is_set(&format!("recovery_target{kind}"))),
@@ -72,8 +73,11 @@ impl Postgresql {
             let (user, folder) = (&self.server.user, folder.display());
             problems.push(format!("{user} must be able to write Tierce's settings into {folder}"));
         }
+        problems.extend(self.find_configuration_error().await);
+        problems.extend(self.find_local_login_error().await);
+        problems.extend(self.find_remote_login_error(self.spec.other_copies()).await);
         if let Ok(session) = self.server.connect().await
-            && !session.holds("pg_is_in_recovery()").await?
+            && !session.query_bool("pg_is_in_recovery()").await?
         {
             let slots = Slot::query_all(&session).await?;
             let lost = slots.iter().filter(|slot| slot.is_logical && !slot.is_failover);

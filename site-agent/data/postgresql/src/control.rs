@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use tierce_driver_api::{Context as _, Error, Result};
 
-use crate::lsn::Lsn;
+use crate::lsn::{Lsn, WalLayout};
 
 /// The settings that must be at least as high at a hot standby as at its primary. Each has its
 /// name, its name in `pg_controldata`, and its default.
@@ -39,6 +39,8 @@ pub enum ClusterState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControlData {
     pub state: ClusterState,
+    pub system_identifier: u64,
+    pub wal_layout: WalLayout,
     /// The timeline of `checkpoint`.
     pub timeline: u32,
     pub checkpoint: Lsn,
@@ -64,6 +66,12 @@ impl FromStr for ControlData {
                 "shut down in recovery" => ClusterState::ShutDownInRecovery,
                 "in archive recovery" => ClusterState::InArchiveRecovery,
                 _ => ClusterState::Other,
+            },
+            system_identifier: field("Database system identifier")?.parse()?,
+            wal_layout: WalLayout {
+                alignment: field("Maximum data alignment")?.parse()?,
+                page_size: field("WAL block size")?.parse()?,
+                segment_size: field("Bytes per WAL segment")?.parse()?,
             },
             timeline: field("Latest checkpoint's TimeLineID")?.parse()?,
             checkpoint: field("Latest checkpoint location")?.parse()?,

@@ -64,10 +64,13 @@ fn complete_all(wal_dir: &Path, segment_bytes: u64) -> Result<()> {
 /// Returns a history file's timeline, its parent, and the position of the fork.
 fn read_fork(path: &Path) -> Option<(u32, u32, Lsn)> {
     let name = path.file_name()?.to_str()?.strip_suffix(".history")?;
-    let text = fs::read_to_string(path).ok()?;
-    let mut fields = text.trim_end().lines().last()?.split_whitespace();
-    let timeline = u32::from_str_radix(name, 16).ok()?;
-    Some((timeline, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+    let (parent, fork) = parse_last_fork(&fs::read_to_string(path).ok()?)?;
+    Some((u32::from_str_radix(name, 16).ok()?, parent, fork))
+}
+
+pub(crate) fn parse_last_fork(history: &str) -> Option<(u32, Lsn)> {
+    let mut fields = history.trim_end().lines().last()?.split_whitespace();
+    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
 }
 
 /// Compares `xlp_pageaddr`, because a recycled file has old pages in place of zeros.

@@ -2,7 +2,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
-mod archive;
+pub mod archive;
 mod check;
 mod conf_file;
 pub mod control;
@@ -10,10 +10,11 @@ mod fork_segment;
 pub mod lsn;
 pub mod observe;
 mod params;
-pub mod peer;
 pub mod prepare;
+mod readiness;
 mod reconcile;
 pub mod rejoin;
+pub mod remote;
 pub mod server;
 pub mod session;
 mod settings;
@@ -24,6 +25,7 @@ mod startup;
 pub mod synchronous;
 #[cfg(test)]
 mod tests;
+mod timeline_gaps;
 mod upstream;
 
 use std::cell::{Cell, RefCell};
@@ -32,14 +34,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tierce_driver_api::{
-    DetachOutcome, Driver, Host, Peer, Profile, Result, SavedData, StoreSpec, Urgency, async_trait,
-    ensure,
+    DetachOutcome, Driver, HelperClient, Peer, Profile, Result, SavedData, StoreSpec, Urgency,
+    async_trait, ensure,
 };
 use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, StoreWarnings};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::observe::{Observer, ServerStatus};
+use crate::archive::ArchiveTask;
+use crate::observe::{ServerStatus, StatusReader};
 use crate::params::Params;
 use crate::server::LocalServer;
 use crate::session::Session;
@@ -52,10 +54,12 @@ pub struct Postgresql {
     spec: StoreSpec,
     params: Params,
     server: LocalServer,
-    observer: Observer,
+    status_reader: StatusReader,
     /// What the last `reconcile` has found.
     warnings: RefCell<StoreWarnings>,
-    archive_task: RefCell<Option<JoinHandle<Result<()>>>>,
+    login_check: RefCell<Option<readiness::LoginCheck>>,
+    archive_task: ArchiveTask,
+    gap_filler: RefCell<timeline_gaps::GapFiller>,
     /// The greatest foreign timeline that was found in the archive, or 0.
     archived_timeline: Cell<u32>,
     /// Neither the upstream nor the archive has the log after this offset.
@@ -64,11 +68,13 @@ pub struct Postgresql {
     restarted_at_offset: Cell<u64>,
     /// The coming planned demotion must write lowered limits into the log.
     has_limits_to_log: Cell<bool>,
+    /// Since the last `follow`, this standby was seen to have all failover slots of its upstream.
+    has_upstream_slots: Cell<bool>,
 }
 
 impl Postgresql {
     async fn session(&self) -> Result<Session> {
-        self.observer.session(&self.server).await
+        self.status_reader.session(&self.server).await
     }
 
     /// The new copy is complete, so a failed start must not hide where the old one is. The agent
@@ -88,19 +94,22 @@ impl Driver for Postgresql {
         Ok(Profile { unit, creatable_paths: vec![log], ..profile })
     }
 
-    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
-        let server = LocalServer::new(&spec, host)?;
+    fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self> {
+        let server = LocalServer::new(&spec, helper)?;
         Ok(Self {
             params: Params::parse(&spec, &server.directory)?,
             spec,
             server,
-            observer: Observer::default(),
+            status_reader: StatusReader::default(),
             warnings: RefCell::default(),
-            archive_task: RefCell::default(),
+            login_check: RefCell::default(),
+            archive_task: ArchiveTask::default(),
+            gap_filler: RefCell::default(),
             archived_timeline: Cell::default(),
             unreachable_offset: Cell::default(),
             restarted_at_offset: Cell::default(),
             has_limits_to_log: Cell::default(),
+            has_upstream_slots: Cell::default(),
         })
     }
 
@@ -117,7 +126,8 @@ impl Driver for Postgresql {
             parse_conninfo(&status.conninfo).map(|(_, upstream)| upstream)
         };
         let other_copies = self.spec.other_copies().count();
-        let mut observation = self.observer.observe(server, other_copies, find_upstream).await?;
+        let mut observation =
+            self.status_reader.observe(server, other_copies, find_upstream).await?;
         if let Some(status) = standby {
             let name = self.standby_name(&status).await?;
             observation.standby_id = name.id;
@@ -129,6 +139,11 @@ impl Driver for Postgresql {
         }
         if observation.position.is_none() && observation.role != CopyRole::Unknown {
             self.warnings.take();
+        }
+        if observation.role == CopyRole::Stopped
+            && let Some((system_id, position)) = server.read_final_position().await
+        {
+            (observation.system_id, observation.position) = (system_id.to_string(), Some(position));
         }
         observation.warnings.clone_from(&self.warnings.borrow());
         Ok(observation)
@@ -142,6 +157,10 @@ impl Driver for Postgresql {
         self.reconcile_server().await
     }
 
+    async fn release_log(&self) -> Result<()> {
+        self.bound_own_slots().await
+    }
+
     async fn start(&self) -> Result<()> {
         self.start_standby().await
     }
@@ -149,7 +168,7 @@ impl Driver for Postgresql {
     async fn restart(&self) -> Result<()> {
         if self.server.is_running().await? {
             let session = self.server.connect().await?;
-            ensure!(session.holds("pg_is_in_recovery()").await?, "it is the primary");
+            ensure!(session.query_bool("pg_is_in_recovery()").await?, "it is the primary");
             // This shortens the time in which commits wait for this standby.
             session.execute("checkpoint").await?;
             self.server.stop(RESTART_STOP_TIMEOUT).await?;
@@ -177,14 +196,17 @@ impl Driver for Postgresql {
         let (server, session) = (&self.server, self.session().await?);
         self.has_limits_to_log.set(false);
         self.warnings.take();
-        if let Some(task) = self.archive_task.take() {
-            task.abort(); // the server's archiver takes `pg_wal` over
-        }
+        self.archive_task.cancel();
         server.complete_fork_segments().await?;
-        server.reserve_timelines(self.observer.timeline(server).await?, timeline).await?;
+        server.reserve_timelines(self.status_reader.timeline(server).await?, timeline).await?;
+        // The promotion removes `standby.signal`. With this file and no `restore_command`, a server
+        // that crashes before it is marked again refuses to start.
+        let start_blocker = server.directory.join("recovery.signal");
+        tokio::fs::write(&start_blocker, "").await?;
         session.execute("select pg_promote(false) where pg_is_in_recovery()").await?;
         session.wait_until("not pg_is_in_recovery()").await?;
         server.mark_standby().await?;
+        server::remove_file(&start_blocker).await?;
         let chosen = ServerStatus::query(&session).await?.primary_timeline.unwrap_or_default();
         ensure!(
             chosen == timeline,
@@ -205,18 +227,24 @@ impl Driver for Postgresql {
             // After a failure, the old limits stay until the next move.
             let _ = timeout(remaining() / 2, self.log_lowered_limits()).await;
             self.server.demote(remaining()).await?;
+            let _ = timeout(remaining() / 2, self.server.unblock_start()).await;
         }
         Ok(())
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
-        synchronous::synchronize(&self.server, &self.session().await?, standbys).await
+        let session = self.session().await?;
+        synchronous::synchronize(&self.server, &session, standbys).await?;
+        if !standbys.is_empty() {
+            self.reconcile_failover_slots(&session).await;
+        }
+        Ok(())
     }
 
     async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
         self.archive()?.save_backlog().await?;
-        let peer = peer::Peer::new(&source.address);
-        let saved = rejoin::rewind(&self.server, &peer, self, shared_offset).await?;
+        let remote = remote::RemoteServer::new(&source.address);
+        let saved = rejoin::rewind(&self.server, &remote, self, shared_offset).await?;
         let _ = self.archive().and_then(|archive| archive.forget_backlog());
         self.start_after_rejoin(source).await;
         Ok(saved)
@@ -225,7 +253,8 @@ impl Driver for Postgresql {
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
         let _ = async { self.archive()?.save_backlog().await }.await;
-        let saved = rejoin::seed(&self.server, &peer::Peer::new(&source.address), self).await?;
+        let saved =
+            rejoin::seed(&self.server, &remote::RemoteServer::new(&source.address), self).await?;
         self.start_after_rejoin(source).await;
         Ok(saved)
     }
@@ -237,8 +266,8 @@ impl Driver for Postgresql {
 
 #[async_trait(?Send)]
 impl rejoin::Supervisor for Postgresql {
-    async fn halt(&self, patience: Duration) -> Result<LocalServer> {
-        self.server.stop(patience).await?;
+    async fn halt(&self, timeout: Duration) -> Result<LocalServer> {
+        self.server.stop(timeout).await?;
         Ok(self.server.clone())
     }
 }

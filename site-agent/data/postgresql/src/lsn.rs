@@ -1,9 +1,14 @@
 //! Positions in the write-ahead log.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use tierce_driver_api::{Context as _, Error, Result};
+
+/// The sizes of the headers in the log, without padding.
+const PAGE_HEADER_BYTES: u64 = 20;
+const SEGMENT_HEADER_BYTES: u64 = 36;
 
 /// A log sequence number: an offset in bytes, which PostgreSQL writes as `16/B374D848`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +35,30 @@ impl FromStr for Lsn {
         text.split_once('/')
             .and_then(|(high, low)| Some(Self(parse_half(high)? << 32 | parse_half(low)?)))
             .with_context(|| format!("{text:?} is not a position in the log"))
+    }
+}
+
+/// All sizes are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalLayout {
+    pub alignment: NonZeroU64,
+    pub page_size: NonZeroU64,
+    pub segment_size: NonZeroU64,
+}
+
+impl WalLayout {
+    /// The position of a standby that has replayed this record. Returns `None` if the record is
+    /// empty, or longer than half a page.
+    pub(crate) fn record_end(self, start: Lsn, length: u32) -> Option<Lsn> {
+        (1..=self.page_size.get() / 2).contains(&length.into()).then_some(())?;
+        let align = |size: u64| size.checked_next_multiple_of(self.alignment.get());
+        let end = start.0.checked_add(align(length.into())?)?;
+        let header_size = match start.0.checked_next_multiple_of(self.page_size.get())? {
+            next_page if end <= next_page => 0,
+            next_page if next_page % self.segment_size == 0 => SEGMENT_HEADER_BYTES,
+            _ => PAGE_HEADER_BYTES,
+        };
+        end.checked_add(align(header_size)?).map(Lsn)
     }
 }
 

@@ -11,8 +11,8 @@ use tierce_ticket::ids::CopyName;
 
 use crate::control::PostmasterStatus;
 use crate::rejoin;
-use crate::server::LocalServer;
-use crate::session::{REPLAYED_ALL, Refused, Session, SessionKind};
+use crate::server::{LocalServer, available_bytes};
+use crate::session::{Refused, Session, SessionKind};
 use crate::synchronous::parse_names;
 
 /// The result of `status.sql`. Offsets count bytes of the log.
@@ -29,6 +29,7 @@ pub struct ServerStatus {
     pub(crate) started_at: String,
     pub(crate) durable_offset: u64,
     pub(crate) written_offset: u64,
+    pub(crate) segment_bytes: u64,
     pub(crate) primary_timeline: Option<u32>,
     /// The standby follows nobody, and has applied all of its log.
     pub(crate) is_replay_complete: bool,
@@ -56,9 +57,12 @@ pub(crate) fn required_wal_senders(other_copies: usize) -> usize {
 }
 
 impl ServerStatus {
-    pub(crate) async fn query(session: &Session) -> Result<Self> {
-        let sql = include_str!("status.sql").replace(":replayed_all", REPLAYED_ALL);
-        session.records(&sql).await?.pop().context("PostgreSQL has returned no status")
+    /// # Errors
+    ///
+    /// Fails if the server gives no valid answer.
+    pub async fn query(session: &Session) -> Result<Self> {
+        let json = session.query_status().await?;
+        serde_json::from_str(&json).context("PostgreSQL has sent an invalid status")
     }
 
     pub(crate) fn to_observation(&self, timeline: u32, other_copies: usize) -> StoreObservation {
@@ -138,14 +142,14 @@ fn with_role(role: CopyRole) -> StoreObservation {
 
 /// Keeps its connections, so that a server that admits no further client still answers.
 #[derive(Debug, Default)]
-pub struct Observer {
+pub struct StatusReader {
     session: RefCell<Option<Session>>,
     /// Only a standby needs it. At a primary, monitoring tools would take it for a replica.
     wal_sender: RefCell<Option<Session>>,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if the server cannot be queried")]
-impl Observer {
+impl StatusReader {
     /// Observations use this session too, so it is only for short statements.
     pub async fn session(&self, server: &LocalServer) -> Result<Session> {
         reuse_or(&self.session, server.connect()).await
@@ -189,6 +193,10 @@ impl Observer {
             Ok((status, timeline)) => {
                 let mut observation = status.to_observation(timeline, other_copies);
                 observation.upstream = observation.position.and_then(|_| upstream(&status));
+                if status.is_standby && lacks_room_for_promotion(server, status.segment_bytes) {
+                    observation.health = StoreHealth::Stuck;
+                    observation.problem = Some("the disk of pg_wal is full".to_owned());
+                }
                 Ok(observation)
             }
             Err(_) if !server.is_running().await? => Ok(with_role(CopyRole::Stopped)),
@@ -222,6 +230,13 @@ async fn reuse_or(
     let session = connect.await?;
     kept.replace(Some(session.clone()));
     Ok(session)
+}
+
+/// A promotion copies one segment, and writes a few small files. The probe of the storage misses
+/// this, because a crash for lack of space frees a little.
+fn lacks_room_for_promotion(server: &LocalServer, segment_bytes: u64) -> bool {
+    let free = available_bytes(&server.directory.join("pg_wal"));
+    free.is_ok_and(|bytes| bytes < segment_bytes.saturating_add(1 << 20))
 }
 
 /// True for a standby before it is consistent, in single-user mode, and under `pg_upgrade`.

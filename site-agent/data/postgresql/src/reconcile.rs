@@ -5,20 +5,25 @@ use std::time::Duration;
 
 use tierce_driver_api::{Context as _, Result};
 use tierce_ticket::data::WarningKind;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Postgresql;
 use crate::control::limits_above;
 use crate::observe::ServerStatus;
-use crate::peer::Peer;
-use crate::server::available_bytes;
+use crate::remote::RemoteServer;
+use crate::server::{LocalServer, available_bytes};
 use crate::session::{END_BLOCKING_READERS, Session, quote_literal};
-use crate::slots::{Slot, SlotChange, SlotPolicy, SlotRole, awaited_slots, slot_name};
+use crate::slots::{
+    CAN_SYNC_SLOTS, Slot, SlotChange, SlotPolicy, SlotRole, awaited_slots, slot_name,
+};
 use crate::startup::running_limits;
 use crate::synchronous::parse_names;
 use crate::upstream::{STANDBY_STOP_TIMEOUT, parse_conninfo};
 
-const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(250);
+/// Outlasts the 30 seconds for which a standby's worker for slots may sleep.
+const SNAPSHOT_COUNT: usize = 160;
 
 impl Postgresql {
     /// A failed part does not prevent the later ones.
@@ -28,10 +33,12 @@ impl Postgresql {
         let archive = self.reconcile_archive(&status);
         let settings = self.reconcile_settings(&session, &status).await;
         let slots = self.reconcile_slots(&session, &status).await;
-        archive.and(settings).and(slots).and(self.unblock_replay(&session, &status).await)
+        let readiness = self.report_readiness(&session, &status).await;
+        let replay = self.unblock_replay(&session, &status).await;
+        archive.and(settings).and(slots).and(readiness).and(replay)
     }
 
-    fn set_warning(&self, kind: WarningKind, text: Option<String>) {
+    pub(crate) fn set_warning(&self, kind: WarningKind, text: Option<String>) {
         let mut warnings = self.warnings.borrow_mut();
         warnings.remove(&kind);
         warnings.extend(text.map(|text| (kind, text)));
@@ -39,20 +46,18 @@ impl Postgresql {
 
     fn reconcile_archive(&self, status: &ServerStatus) -> Result<()> {
         let archive = self.archive()?;
-        self.set_warning(WarningKind::Archive, archive.warning()?);
-        let mut task = self.archive_task.borrow_mut();
-        task.take_if(|task| task.is_finished());
-        // A standby without an upstream may be promoted again, and then archives by itself.
-        let has_upstream = status.is_standby && !status.conninfo.is_empty();
-        if task.is_none() && archive.has_work(has_upstream)? {
-            *task = Some(tokio::task::spawn_local(archive.drain(has_upstream)));
-        }
-        Ok(())
+        let gap = self.gap_filler.borrow_mut().poll(&archive, status.primary_timeline);
+        self.set_warning(WarningKind::Archive, archive.warning()?.or(gap));
+        self.archive_task.start_if_needed(archive, status)
     }
 
     async fn reconcile_settings(&self, session: &Session, status: &ServerStatus) -> Result<()> {
         if !self.server.is_marked_standby() {
             self.server.mark_standby().await?;
+        }
+        let start_blocker = self.server.directory.join("recovery.signal");
+        if !status.is_standby && start_blocker.exists() {
+            crate::server::remove_file(&start_blocker).await?; // left by a cancelled promotion
         }
         self.install_settings(Some(session)).await?;
         if status.is_streaming && !status.restore_command.is_empty() {
@@ -60,14 +65,8 @@ impl Postgresql {
         }
         let pending = "select left(string_agg(name, ', ' order by name), 100)
             || ' will change at the next restart' from pg_settings where pending_restart";
-        // With such an error the server ignores each reload, so it cannot change its role.
-        let invalid = "select min(sourcefile || ', line ' || sourceline)
-            || ' has an error, which can prevent a failover' from pg_file_settings
-            where error is not null and (name is null or current_setting(name, true) is null)";
-        for (kind, sql) in [(WarningKind::PendingRestart, pending), (WarningKind::Other, invalid)] {
-            let text: String = session.value(sql).await?;
-            self.set_warning(kind, Some(text).filter(|text| !text.is_empty()));
-        }
+        let text: String = session.value(pending).await?;
+        self.set_warning(WarningKind::PendingRestart, Some(text).filter(|text| !text.is_empty()));
         Ok(())
     }
 
@@ -96,7 +95,21 @@ impl Postgresql {
         apply_slot_changes(session, &policy.plan(&Slot::query_all(session).await?)).await
     }
 
-    async fn reconcile_slots(&self, session: &Session, status: &ServerStatus) -> Result<()> {
+    /// For a standby that has just joined, because it may take over before the next `reconcile`.
+    /// That call reports any failure.
+    pub(crate) async fn reconcile_failover_slots(&self, session: &Session) {
+        if session.query_bool(CAN_SYNC_SLOTS).await.unwrap_or(false)
+            && let Ok(status) = ServerStatus::query(session).await
+        {
+            let _ = self.reconcile_slots(session, &status).await;
+        }
+    }
+
+    async fn current_slot_policy(
+        &self,
+        session: &Session,
+        status: &ServerStatus,
+    ) -> Result<SlotPolicy> {
         let role = match (status.is_standby, status.is_streaming) {
             (false, _) => SlotRole::Primary,
             (true, false) => SlotRole::DetachedStandby,
@@ -110,15 +123,35 @@ impl Postgresql {
         let kept_anyway = status.written_offset.saturating_sub(checkpoint).saturating_mul(2);
         let max_bytes = self.params.slot_keep_bytes.min(free_bytes);
         let max_bytes = max_bytes.max(self.params.wal_keep_bytes).max(kept_anyway);
-        let mut policy = self.slot_policy(role, max_bytes);
+        Ok(self.slot_policy(role, max_bytes))
+    }
+
+    /// Renews those of Tierce's slots that exceed their limit, and changes nothing else.
+    pub(crate) async fn bound_own_slots(&self) -> Result<()> {
+        let session = self.session().await?;
+        let status = ServerStatus::query(&session).await?;
+        let mut policy = self.current_slot_policy(&session, &status).await?;
+        let mut slots = Slot::query_all(&session).await?;
+        slots.retain(|slot| slot.is_own() && policy.is_over_limit(slot));
+        policy.wanted.retain(|name| slots.iter().any(|slot| slot.name == *name));
+        apply_slot_changes(&session, &policy.plan(&slots)).await
+    }
+
+    async fn reconcile_slots(&self, session: &Session, status: &ServerStatus) -> Result<()> {
+        let mut policy = self.current_slot_policy(session, status).await?;
         let slots = Slot::query_all(session).await?;
-        if role == SlotRole::StreamingStandby
-            && slots.iter().any(|slot| slot.is_orphan() && slot.is_failover)
+        // The query starts a process, so it ends when this standby has all slots.
+        let has_orphan = slots.iter().any(|slot| slot.is_orphan() && slot.is_failover);
+        if status.is_standby
+            && (has_orphan || !self.has_upstream_slots.get())
             && let Some((_, upstream)) = parse_conninfo(&status.conninfo)
             && let Some(address) = self.spec.addresses.get(&upstream)
+            && session.query_bool(CAN_SYNC_SLOTS).await?
+            && let Ok(names) =
+                self.peer_slots(address, "failover and not pg_is_in_recovery()").await
         {
-            let condition = "failover and not pg_is_in_recovery()";
-            policy.upstream_slots = self.peer_slots(address, condition).await.unwrap_or_default();
+            policy.upstream_slots = names;
+            self.has_upstream_slots.set(policy.find_unsynced(&slots).is_none());
         }
         self.set_warning(WarningKind::Slot, policy.warning(&slots));
         apply_slot_changes(session, &policy.plan(&slots)).await?;
@@ -132,6 +165,9 @@ impl Postgresql {
             awaited_slots(&current, if status.is_standby { &[] } else { &slots }, &synchronous);
         if awaited.replace(' ', "") != current.replace(' ', "") {
             session.set_system(setting, &awaited).await?;
+            if awaited.len() > current.len() {
+                tokio::task::spawn_local(log_snapshots(self.server.clone()));
+            }
         }
         Ok(())
     }
@@ -145,10 +181,21 @@ impl Postgresql {
         let sql = format!(
             "select slot_name from pg_replication_slots where not temporary and {condition}"
         );
-        let peer = Peer::new(address);
-        let names = timeout(PEER_QUERY_TIMEOUT, peer.query(&self.server, &sql)).await??;
+        let remote = RemoteServer::new(address);
+        let names = timeout(PEER_QUERY_TIMEOUT, remote.query(&self.server, &sql)).await??;
         Ok(names.lines().map(str::to_owned).collect())
     }
+}
+
+/// A new standby keeps a failover slot only after the primary's has advanced, which takes several
+/// of these records. PostgreSQL writes just one in 15 seconds.
+async fn log_snapshots(server: LocalServer) -> Result<()> {
+    let session = server.connect().await?;
+    for _ in 0..SNAPSHOT_COUNT {
+        session.execute("select pg_log_standby_snapshot()").await?;
+        sleep(SNAPSHOT_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Sends all changes at once, so that a cancelled call leaves no copy without its slot.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tierce_driver_api::tools::{Account, blocking, run, sibling, write_file};
-use tierce_driver_api::{Context as _, Host, Profile, Result, StoreSpec};
+use tierce_driver_api::{Context as _, HelperClient, Profile, Result, StoreSpec};
 
 use crate::conf_file::{self, AUTO_CONF};
 use crate::control::{ControlData, LockFile};
@@ -16,7 +16,9 @@ use crate::session::{Refused, Session, SessionKind};
 /// `synchronous_standby_names` at a standby. After a promotion by hand, no commit is acknowledged.
 pub const NO_TICKET: &str = "FIRST 1 (\"no-ticket\")";
 /// A history file with this text only keeps PostgreSQL from choosing its number.
-const PLACEHOLDER: &str = "reserved by tierce";
+pub(crate) const PLACEHOLDER: &str = "reserved by tierce";
+/// A server does not start without its `hba_file`, and names the path in its error.
+pub(crate) const MISSING_HBA_FILE: &str = "/dev/null/only Tierce may start this server now";
 
 #[derive(Clone, Debug)]
 pub struct LocalServer {
@@ -24,7 +26,7 @@ pub struct LocalServer {
     /// The usual place of `directory`. The files beside it are named after it.
     pub home: PathBuf,
     pub user: String,
-    pub host: Host,
+    pub helper: HelperClient,
     programs: Option<PathBuf>,
 }
 
@@ -48,11 +50,11 @@ impl LocalServer {
         })
     }
 
-    pub fn new(spec: &StoreSpec, host: Host) -> Result<Self> {
+    pub fn new(spec: &StoreSpec, helper: HelperClient) -> Result<Self> {
         let Profile { directory, user, .. } = Self::profile(spec)?;
         let (user, programs) = (Account::resolve(&user)?.name, spec.param("programs"));
         let programs = programs.map(PathBuf::from);
-        Ok(Self { home: directory.clone(), directory, user, host, programs })
+        Ok(Self { home: directory.clone(), directory, user, helper, programs })
     }
 
     /// The same server with its data in another place.
@@ -68,9 +70,12 @@ impl LocalServer {
 
     /// The major version of the data, or else the one in the directory's name.
     pub fn version(&self) -> Option<u32> {
-        let file = fs::read_to_string(self.directory.join("PG_VERSION")).unwrap_or_default();
         let parent = || self.home.parent()?.file_name()?.to_str()?.parse().ok();
-        file.trim().parse().ok().or_else(parent)
+        self.data_version().or_else(parent)
+    }
+
+    pub(crate) fn data_version(&self) -> Option<u32> {
+        fs::read_to_string(self.directory.join("PG_VERSION")).ok()?.trim().parse().ok()
     }
 
     /// One of PostgreSQL's programs, in the version of the data and with English messages.
@@ -94,7 +99,7 @@ impl LocalServer {
     }
 
     pub async fn is_running(&self) -> Result<bool> {
-        self.host.is_running(&self.directory).await
+        self.helper.is_running(&self.directory).await
     }
 
     /// Logs in as a WAL sender if `max_connections` is used up.
@@ -106,8 +111,7 @@ impl LocalServer {
     }
 
     pub(crate) async fn connect_as(&self, kind: SessionKind) -> Result<Session> {
-        let lock = self.lock_file().context("PostgreSQL has no postmaster.pid")?;
-        Session::connect(&lock, &self.user, kind).await
+        Session::connect(self, kind).await
     }
 
     /// The timeline that the running server writes or replays.
@@ -131,6 +135,26 @@ impl LocalServer {
         .context("cannot create standby.signal")
     }
 
+    /// Removes `standby.signal` from a stopped server. Until `unblock_start`, it starts only in
+    /// single-user mode or with an `hba_file` on its command line, so a crash yields no primary.
+    pub(crate) async fn block_start(&self) -> Result<()> {
+        let line = conf_file::format_line("hba_file", MISSING_HBA_FILE);
+        conf_file::edit(&self.directory.join(AUTO_CONF), |text| {
+            [conf_file::without(text, |_, old| old == line).as_slice(), line.as_bytes()].concat()
+        })
+        .await?;
+        remove_file(&self.directory.join("standby.signal")).await
+    }
+
+    /// Lets a stopped server start, as a standby.
+    pub(crate) async fn unblock_start(&self) -> Result<()> {
+        self.mark_standby().await?;
+        remove_file(&self.directory.join("recovery.signal")).await?;
+        let is_block = |_: &str, line: &str| line.contains(MISSING_HBA_FILE);
+        let file = self.directory.join(AUTO_CONF);
+        conf_file::edit(&file, |text| conf_file::without(text, is_block)).await.map(drop)
+    }
+
     /// Sets [`NO_TICKET`] for a server that does not run.
     pub async fn forbid_commits(&self) -> Result<()> {
         let name = "synchronous_standby_names";
@@ -148,7 +172,7 @@ impl LocalServer {
         for timeline in current.saturating_add(1)..wanted {
             let file = self.directory.join("pg_wal").join(history_file(timeline));
             if !file.exists() {
-                write_file(&file, format!("{current}\t0/0\t{PLACEHOLDER}\n")).await?;
+                write_file(&file, placeholder_history(current)).await?;
             }
         }
         Ok(())
@@ -166,6 +190,10 @@ impl LocalServer {
         }
         Ok(())
     }
+}
+
+pub(crate) fn placeholder_history(parent: u32) -> String {
+    format!("{parent}\t0/0\t{PLACEHOLDER}\n")
 }
 
 /// Lists the names that end with `suffix`, without it and in order. A missing folder has none.

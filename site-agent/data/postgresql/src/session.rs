@@ -1,5 +1,6 @@
 //! A superuser's connection to the local server.
 
+use std::cell::Cell;
 use std::os::unix::ffi::OsStrExt as _;
 use std::rc::Rc;
 use std::str::FromStr;
@@ -13,15 +14,14 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-use crate::control::LockFile;
+use crate::server::LocalServer;
 
 /// The search path keeps a plain role's function or operator from replacing a built-in one. The
 /// other options override what a DBA may have set for applications.
-pub(crate) const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=0 \
-    -c lock_timeout=0 -c idle_session_timeout=0 -c jit=off";
-const SUPERUSER_OPTIONS: &str = "-c default_transaction_isolation=read\\ committed \
-    -c log_statement=none -c log_duration=off -c log_min_duration_statement=-1 \
-    -c log_replication_commands=off";
+const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0 \
+    -c idle_session_timeout=0 -c jit=off -c default_transaction_isolation=read\\ committed";
+const SUPERUSER_OPTIONS: &str = "-c log_statement=none -c log_duration=off \
+    -c log_min_duration_statement=-1 -c log_replication_commands=off";
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(8);
@@ -41,6 +41,13 @@ pub(crate) const END_BLOCKING_READERS: &str = "select pg_terminate_backend(reade
             using (database, relation) where awaited.pid = replay.pid and not awaited.granted)
         or replay.wait_event_type = 'BufferPin' or replay.wait_event like 'RecoveryConflict%')";
 
+/// Also suits the other copies, which have the same major version.
+pub(crate) fn session_options(server: &LocalServer) -> String {
+    // An older server refuses a login with this option.
+    let newer = if server.data_version() >= Some(17) { " -c transaction_timeout=0" } else { "" };
+    format!("{SESSION_OPTIONS}{newer}")
+}
+
 /// Quotes text for SQL, whatever `standard_conforming_strings` is.
 pub fn quote_literal(text: &str) -> String {
     format!("E{}", crate::conf_file::quote(text))
@@ -50,6 +57,11 @@ pub fn quote_literal(text: &str) -> String {
 #[derive(Debug, thiserror::Error)]
 #[error("PostgreSQL takes no connection: {0}")]
 pub struct Refused(pub(crate) String);
+
+/// The server does not admit this user.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} cannot log in to the local server")]
+pub(crate) struct LoginRejected(String);
 
 /// Each kind counts against a limit of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,11 +73,16 @@ pub(crate) enum SessionKind {
 
 /// Clones share the connection, so a slow statement needs a session of its own.
 #[derive(Clone, Debug)]
-pub struct Session(Rc<Client>);
+pub struct Session {
+    client: Rc<Client>,
+    has_prepared_status: Rc<Cell<bool>>,
+}
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if its statement or the connection does")]
 impl Session {
-    pub(crate) async fn connect(lock: &LockFile, user: &str, kind: SessionKind) -> Result<Self> {
+    pub(crate) async fn connect(server: &LocalServer, kind: SessionKind) -> Result<Self> {
+        let lock = server.lock_file().context("PostgreSQL has no postmaster.pid")?;
+        let user = &server.user;
         ensure!(!lock.socket_dir.is_empty(), "unix_socket_directories must not be empty");
         let mut path = format!("{}/.s.PGSQL.{}", lock.socket_dir, lock.port).into_bytes();
         if path[0] == b'@' {
@@ -77,35 +94,36 @@ impl Session {
         tokio::spawn(relay(relayed, socket, kind));
         let mut config = Config::new();
         config.user(user).dbname("postgres").application_name("tierce-driver");
-        config.options(format!("{SESSION_OPTIONS} {SUPERUSER_OPTIONS}"));
+        config.options(format!("{} {SUPERUSER_OPTIONS}", session_options(server)));
         config.ssl_mode(tokio_postgres::config::SslMode::Disable);
         let login = timeout(LOGIN_TIMEOUT, config.connect_raw(stream, NoTls)).await;
         let login = login.map_err(|_| Refused("it does not answer".to_owned()))?;
         let (client, connection) = login.map_err(|error| {
-            // The classes are "insufficient resources" and "operator intervention".
+            // 53 is "insufficient resources", and 57 is "operator intervention". 25 has
+            // `transaction_timeout`, which can end a slow login before the options apply.
             let class = error.code().and_then(|code| code.code().get(..2));
-            if error.is_closed() || matches!(class, Some("53" | "57")) {
+            if error.is_closed() || matches!(class, Some("25" | "53" | "57")) {
                 Refused(describe(error).to_string()).into()
             } else {
-                describe(error).context(format!("{user} cannot log in to the local server"))
+                describe(error).context(LoginRejected(user.clone()))
             }
         })?;
         tokio::spawn(connection);
-        Ok(Self(Rc::new(client)))
+        Ok(Self { client: Rc::new(client), has_prepared_status: Rc::default() })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.0.is_closed()
+        self.client.is_closed()
     }
 
     /// Several statements form one transaction.
     pub async fn execute(&self, sql: &str) -> Result<()> {
-        self.0.batch_execute(sql).await.map_err(describe)
+        self.client.batch_execute(sql).await.map_err(describe)
     }
 
     /// Returns the first row, with empty text for NULL.
     pub async fn row(&self, sql: &str) -> Result<Vec<String>> {
-        for message in self.0.simple_query(sql).await.map_err(describe)? {
+        for message in self.client.simple_query(sql).await.map_err(describe)? {
             if let SimpleQueryMessage::Row(row) = message {
                 let column = |n: usize| Ok(row.try_get(n)?.unwrap_or_default().to_owned());
                 return (0..row.len()).map(column).collect();
@@ -126,13 +144,25 @@ impl Session {
         serde_json::from_str(&json).context("PostgreSQL has sent an invalid answer")
     }
 
-    pub async fn holds(&self, condition: &str) -> Result<bool> {
+    /// Returns the row of `status.sql` as JSON. It is prepared, because each poll would plan it.
+    pub(crate) async fn query_status(&self) -> Result<String> {
+        if !self.has_prepared_status.get() {
+            let sql = include_str!("status.sql").replace(":replayed_all", REPLAYED_ALL);
+            // A cancelled call may have prepared it already.
+            let prepare = "deallocate all; prepare status as select to_json(result)";
+            self.execute(&format!("{prepare} from ({sql}) result")).await?;
+            self.has_prepared_status.set(true);
+        }
+        self.value("execute status").await
+    }
+
+    pub async fn query_bool(&self, condition: &str) -> Result<bool> {
         Ok(self.value::<String>(&format!("select {condition}")).await? == "t")
     }
 
     /// Has no time limit.
     pub async fn wait_until(&self, condition: &str) -> Result<()> {
-        wait_until(Duration::MAX, async || self.holds(condition).await).await.map(drop)
+        wait_until(Duration::MAX, async || self.query_bool(condition).await).await.map(drop)
     }
 
     /// Runs `ALTER SYSTEM`, and returns when this session has the value.
@@ -145,7 +175,7 @@ impl Session {
         self.execute("select pg_reload_conf()").await?;
         let is_applied = format!("current_setting('{name}') = {}", quote_literal(value));
         ensure!(
-            wait_until(RELOAD_TIMEOUT, async || self.holds(&is_applied).await).await?,
+            wait_until(RELOAD_TIMEOUT, async || self.query_bool(&is_applied).await).await?,
             "PostgreSQL does not apply {name}; look for an error in its configuration files"
         );
         Ok(())
@@ -163,7 +193,7 @@ impl Session {
         // A reload reaches the startup process after the sessions.
         sleep(Duration::from_millis(10)).await;
         let has_replayed_all = async || {
-            let is_done = self.holds(REPLAYED_ALL).await?;
+            let is_done = self.query_bool(REPLAYED_ALL).await?;
             if !is_done {
                 self.execute(END_BLOCKING_READERS).await?;
             }

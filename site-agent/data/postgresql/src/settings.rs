@@ -16,13 +16,15 @@ use crate::session::Session;
 const HEADER: &str = "# Tierce writes this file, and undoes changes to it.\n";
 const HELD_MARK: &str = "# only for this start, by Tierce";
 
-const FIXED_SETTINGS: [(&str, &str); 9] = [
+const FIXED_SETTINGS: [(&str, &str); 10] = [
     ("hot_standby", "on"),
     ("wal_log_hints", "on"),
     ("wal_retrieve_retry_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
     ("recovery_init_sync_method", "syncfs"),
     ("recovery_target_timeline", "latest"),
+    // A failover would wait for the whole delay.
+    ("recovery_min_apply_delay", "0"),
     ("primary_conninfo", ""),
     ("primary_slot_name", ""),
     // An archive would feed a detached standby, and lead it onto the timeline of a test restore.
@@ -35,7 +37,7 @@ fn owned_names() -> impl Iterator<Item = &'static str> {
 
 impl Postgresql {
     async fn upstream_file(&self) -> Result<PathBuf> {
-        Ok(self.server.host.runtime_dir().await?.join("upstream.tierce.conf"))
+        Ok(self.server.helper.runtime_dir().await?.join("upstream.tierce.conf"))
     }
 
     /// Returns true if the file has changed. The write needs no disk and no other thread, so a

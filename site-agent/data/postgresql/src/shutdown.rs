@@ -1,21 +1,26 @@
 //! Stops the server by signals, which work even if it takes no connection.
 
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
-use tierce_driver_api::tools::wait_until;
+use tierce_driver_api::tools::{blocking, wait_until};
 use tierce_driver_api::{Result, bail};
+use tierce_ticket::data::Position;
 use tokio::time::{Instant, timeout};
 
-use crate::control::ClusterState;
+use crate::control::{ClusterState, ControlData};
 use crate::server::LocalServer;
 use crate::session::Session;
 
 /// How long an archiver or a WAL sender may delay a shutdown.
 const STRAGGLER_GRACE: Duration = Duration::from_millis(750);
-const MAX_QUERY_TIME: Duration = Duration::from_millis(200);
+/// The same for the sender of another copy. With an archive, the shutdown adds up to a segment of
+/// padding, and a successor that misses the end must wait for this server's next start.
+const COPY_SENDER_GRACE: Duration = Duration::from_secs(5);
+const MAX_QUERY_TIME: Duration = Duration::from_secs(1);
 /// A cautious guess at the speed of a checkpoint.
 const CHECKPOINT_BYTES_PER_SECOND: f64 = 100e6;
 /// With this much time, a checkpoint that is too slow can still be interrupted.
@@ -28,6 +33,8 @@ pub(crate) struct ShutdownWork {
     pub(crate) dirty_bytes: u64,
     /// Each of these processes waits until its subscriber has confirmed all changes.
     pub(crate) logical_senders: Vec<i32>,
+    /// The WAL senders of the other copies, unless they are far behind.
+    pub(crate) copy_senders: Vec<i32>,
 }
 
 impl ShutdownWork {
@@ -38,10 +45,18 @@ impl ShutdownWork {
     ) -> Self {
         let sql = "select pg_current_wal_insert_lsn() - redo_lsn dirty_bytes,
             array(select active_pid from pg_replication_slots
-                where slot_type = 'logical' and active) logical_senders
+                where slot_type = 'logical' and active) logical_senders,
+            array(select active_pid from pg_replication_slots
+                where slot_type = 'physical' and active and slot_name ^@ 'tierce_'
+                and pg_current_wal_lsn() - restart_lsn < pg_size_bytes('64MB')) copy_senders
             from pg_control_checkpoint() where not pg_is_in_recovery()";
         let query = async { session.await.ok()?.records(sql).await.ok()?.pop() };
         timeout(MAX_QUERY_TIME.min(time_limit / 20), query).await.ok().flatten().unwrap_or_default()
+    }
+
+    /// `pids` are the processes that are left, `elapsed` after the shutdown's checkpoint.
+    pub(crate) fn deserves_more_time(&self, pids: &[i32], elapsed: Duration) -> bool {
+        elapsed < COPY_SENDER_GRACE && self.copy_senders.iter().any(|pid| pids.contains(pid))
     }
 
     /// No signal ends a checkpointer while it waits for the disk. So a checkpoint that cannot
@@ -87,6 +102,24 @@ impl LocalServer {
         Ok(())
     }
 
+    /// Returns the system identifier and the end of the log, if the stopped server was a primary,
+    /// has shut down cleanly, and will start as a standby. Its last record is then the checkpoint.
+    pub(crate) async fn read_final_position(&self) -> Option<(u64, Position)> {
+        let ControlData { state, system_identifier, wal_layout, timeline, checkpoint, .. } =
+            self.control_data().await.ok()?;
+        (state == ClusterState::ShutDown && self.is_marked_standby()).then_some(())?;
+        let segment = checkpoint.segment_file(timeline, wal_layout.segment_size.get());
+        let path = self.directory.join("pg_wal").join(segment);
+        let length = blocking(move || {
+            let mut xl_tot_len = [0; 4];
+            let offset = checkpoint.0 % wal_layout.segment_size;
+            std::fs::File::open(path)?.read_exact_at(&mut xl_tot_len, offset)?;
+            Ok(u32::from_ne_bytes(xl_tot_len))
+        });
+        let end = wal_layout.record_end(checkpoint, length.await.ok()?)?;
+        Some((system_identifier, Position { timeline, offset: end.0 }))
+    }
+
     async fn stop_with(&self, work: &ShutdownWork, time_limit: Duration) -> Result<()> {
         let start = Instant::now();
         if work.allows_checkpoint(time_limit)
@@ -94,17 +127,17 @@ impl LocalServer {
         {
             return Ok(());
         }
-        self.host.signal_server(&self.directory, Signal::SIGQUIT).await?;
+        self.helper.signal_server(&self.directory, Signal::SIGQUIT).await?;
         if self.exits_within((time_limit / 5).min(Duration::from_secs(5))).await? {
             return Ok(());
         }
         while start.elapsed() < time_limit.mul_f64(0.95) {
-            self.host.signal_server(&self.directory, Signal::SIGKILL).await?;
+            self.helper.signal_server(&self.directory, Signal::SIGKILL).await?;
             if self.exits_within(time_limit / 20).await? {
                 return Ok(());
             }
         }
-        let pids = self.host.server_pids(&self.directory).await?;
+        let pids = self.helper.server_pids(&self.directory).await?;
         if !pids.is_empty() {
             bail!("PostgreSQL does not stop: processes {pids:?}");
         }
@@ -113,26 +146,30 @@ impl LocalServer {
 
     /// Returns false if the data is shut down, but an archiver or a WAL sender lingers.
     async fn shut_down_cleanly(&self, work: &ShutdownWork) -> Result<bool> {
-        let pids = self.host.server_pids(&self.directory).await?;
+        let pids = self.helper.server_pids(&self.directory).await?;
         if pids.is_empty() {
             return Ok(true);
         }
         match self.lock_file().filter(|lock| pids.contains(&lock.pid)) {
             Some(lock) => kill(Pid::from_raw(lock.pid), Signal::SIGINT)?,
-            None => self.host.signal_server(&self.directory, Signal::SIGINT).await?,
+            None => self.helper.signal_server(&self.directory, Signal::SIGINT).await?,
         }
-        let mut is_data_shut_down = false;
+        let mut shut_down_at: Option<Instant> = None;
         while !self.exits_within(STRAGGLER_GRACE).await? {
-            if is_data_shut_down {
+            let pids = self.helper.server_pids(&self.directory).await?;
+            if let Some(since) = shut_down_at {
+                if work.deserves_more_time(&pids, since.elapsed()) {
+                    continue;
+                }
                 return Ok(false);
             }
-            let pids = self.host.server_pids(&self.directory).await?;
             for pid in pids.into_iter().filter(|pid| work.logical_senders.contains(pid)) {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGTERM); // it may have exited
             }
-            is_data_shut_down = self.control_data().await.is_ok_and(|control| {
+            let is_data_shut_down = self.control_data().await.is_ok_and(|control| {
                 matches!(control.state, ClusterState::ShutDown | ClusterState::ShutDownInRecovery)
             });
+            shut_down_at = is_data_shut_down.then(Instant::now);
         }
         Ok(true)
     }

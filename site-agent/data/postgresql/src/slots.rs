@@ -13,6 +13,8 @@ use tierce_ticket::ids::CopyName;
 use crate::session::{Session, quote_literal};
 
 pub(crate) const SLOT_PREFIX: &str = "tierce_";
+pub(crate) const CAN_SYNC_SLOTS: &str = "current_setting('wal_level') = 'logical'
+    and current_setting('sync_replication_slots', true) is not null";
 
 /// A slot's name has at most 63 lower-case letters, digits and underscores.
 pub(crate) fn slot_name(copy: &CopyName) -> String {
@@ -56,7 +58,7 @@ impl Slot {
         session.records(sql).await
     }
 
-    fn is_own(&self) -> bool {
+    pub(crate) fn is_own(&self) -> bool {
         !self.is_logical && self.name.starts_with(SLOT_PREFIX)
     }
 
@@ -134,7 +136,17 @@ impl SlotPolicy {
             || !slot.is_active && (misfits_role || !self.wanted.contains(&slot.name))
     }
 
+    /// Returns a failover slot of the upstream that has no lasting copy among `slots`.
+    pub(crate) fn find_unsynced(&self, slots: &[Slot]) -> Option<&String> {
+        let is_synced =
+            |name: &str| slots.iter().any(|s| s.name == name && s.is_synced && !s.is_temporary);
+        self.upstream_slots.iter().find(|name| !is_synced(name))
+    }
+
     pub(crate) fn warning(&self, slots: &[Slot]) -> Option<String> {
+        if let Some(name) = self.find_unsynced(slots) {
+            return Some(format!("the slot {name} {NOT_SYNCED}"));
+        }
         slots.iter().filter(|slot| !slot.is_own() && !self.must_drop(slot)).find_map(|slot| {
             let text = match self.role {
                 SlotRole::Primary if self.is_over_limit(slot) => {
@@ -144,9 +156,7 @@ impl SlotPolicy {
                 SlotRole::StreamingStandby if slot.is_orphan() => {
                     "has not followed the primary, and keeps log; drop it at this standby"
                 }
-                SlotRole::StreamingStandby if slot.is_temporary => {
-                    "would not survive a move yet; its subscriber must catch up"
-                }
+                SlotRole::StreamingStandby if slot.is_temporary => NOT_SYNCED,
                 _ => return None,
             };
             Some(format!("the slot {} {text}", slot.name))
@@ -154,6 +164,7 @@ impl SlotPolicy {
     }
 }
 
+const NOT_SYNCED: &str = "would not survive a failover yet; its subscriber must catch up";
 pub(crate) const CANNOT_FOLLOW: &str =
     "would be lost at a move; it needs PostgreSQL 17 and the option failover";
 

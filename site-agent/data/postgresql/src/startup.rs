@@ -83,7 +83,7 @@ impl Postgresql {
             "{} is missing; set params.config-file",
             config_file.display()
         );
-        server.mark_standby().await?;
+        server.unblock_start().await?;
         server.forbid_commits().await?;
         server.remove_placeholders().await?;
         server.complete_fork_segments().await?;
@@ -99,15 +99,25 @@ impl Postgresql {
         let is_ready = || server.lock_file().is_some_and(|l| l.status == PostmasterStatus::Ready);
         wait_until(RECOVERY_WAIT, async || Ok(is_ready() || !server.is_running().await?)).await?;
         if !server.is_running().await? {
-            bail!("PostgreSQL does not start: {}", log.last_error());
+            // Debian's unit fails on such an error before the server has logged anything.
+            let error = self.find_configuration_error().await;
+            bail!("PostgreSQL does not start: {}", error.unwrap_or_else(|| log.last_error()));
         }
         Ok(())
+    }
+
+    /// Has PostgreSQL read its configuration files. The server need not run.
+    pub(crate) async fn find_configuration_error(&self) -> Option<String> {
+        let mut command = self.server_command(&["-C", "port", "--lc_messages=C"]);
+        let line = run(&mut command).await.err()?.to_string();
+        let (_, message) = line.split_once(":  ")?;
+        message.contains(" file \"").then(|| message.to_owned())
     }
 
     /// Returns when the server has read its configuration, or has failed.
     async fn launch(&self) -> Result<()> {
         let server = &self.server;
-        server.host.start_server(self.server_command(&[]), &self.params.log).await?;
+        server.helper.start_server(self.server_command(&[]), &self.params.log).await?;
         let is_decided = async || Ok(server.lock_file().is_some() || !server.is_running().await?);
         wait_until(LAUNCH_TIMEOUT, is_decided).await.map(drop)
     }
@@ -122,9 +132,7 @@ impl Postgresql {
         for name in limits_above(&self.operator_configuration()?.limits(), &control.limits).keys() {
             command.arg("-c").arg(format!("{name}={}", control.limits[name]));
         }
-        // After a crash in this step, a start by hand yields a primary.
-        self.server.forbid_commits().await?;
-        remove_file(&self.server.directory.join("standby.signal")).await?;
+        self.server.block_start().await?;
         run(command.arg("template1")).await.map(drop)
     }
 

@@ -7,6 +7,7 @@ select is_standby, conninfo, synchronous_names,
         else (pg_control_checkpoint()).checkpoint_lsn end - '0/0' durable_offset,
     case when is_standby then 0 else pg_current_wal_lsn() - '0/0' end written_offset,
     ('x' || left(pg_walfile_name(flushed), 8))::bit(32)::bigint primary_timeline,
+    (pg_control_init()).bytes_per_wal_segment segment_bytes,
     is_replay_complete,
     case when is_standby then pg_is_wal_replay_paused() else false end is_replay_paused,
     current_setting('recovery_min_apply_delay') <> '0' is_replay_delayed,
@@ -21,9 +22,10 @@ select is_standby, conninfo, synchronous_names,
     array(select json_build_object('name', application_name,
             'is_streaming', sender.state = 'streaming',
             'sent_offset', sent_lsn - '0/0',
-            -- A WAL switch moves the replay to the segment's end, before its padding is sent.
+            -- A WAL switch moves the replay to the segment's end, before its padding is sent
+            -- or even flushed.
             'replay_offset', case when is_standby or replay_lsn <= sent_lsn then replay_lsn
-                when replay_lsn <= pg_current_wal_flush_lsn()
+                when replay_lsn <= pg_current_wal_insert_lsn()
                     and (replay_lsn - '0/0') % (pg_control_init()).bytes_per_wal_segment = 0
                     and replay_lsn - sent_lsn < (pg_control_init()).bytes_per_wal_segment
                 then sent_lsn else replay_lsn end - '0/0')

@@ -38,7 +38,7 @@ pub async fn synchronize(
     standbys: &BTreeSet<StandbyName>,
 ) -> Result<()> {
     session.set_system("synchronous_standby_names", &format_names(standbys)).await?;
-    if standbys.is_empty() || session.holds("pg_is_in_recovery()").await? {
+    if standbys.is_empty() || session.query_bool("pg_is_in_recovery()").await? {
         return Ok(());
     }
     // The checkpointer applies the setting some time later. A commit that waits proves that it has.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
+use tierce_driver_api::tools::first_error;
 use tierce_tests::fuzz;
 use tierce_ticket::data::CopyRole;
 
@@ -11,18 +12,22 @@ use crate::archive::expand_command;
 use crate::check::find_setting_problems;
 use crate::conf_file::{AUTO_CONF, Configuration, format_line, parse_line, parse_size, without};
 use crate::control::{ControlData, LockFile, limits_above};
+use crate::fork_segment::parse_last_fork;
 use crate::lsn::Lsn;
 use crate::observe::{ServerStatus, WalSender};
+use crate::readiness::parse_rejection;
 use crate::shutdown::ShutdownWork;
 use crate::slots::SlotRole::{DetachedStandby, Primary, StreamingStandby};
 use crate::slots::{Slot, SlotChange, SlotPolicy, awaited_slots, slot_name};
 use crate::startup::find_fatal_error;
 use crate::synchronous::{format_names, parse_names};
+use crate::timeline_gaps::timelines_to_check;
 use crate::upstream::{is_segment_removed, parse_conninfo};
 
 const STATUS: &str = r#"{"is_standby": false, "conninfo": "", "restore_command": "",
     "is_streaming": false, "synchronous_names": "FIRST 1 (\"rome~0badcafe\")",
     "system_identifier": 7, "started_at": "1.5", "durable_offset": 90, "written_offset": 99,
+    "segment_bytes": 16777216,
     "primary_timeline": 2, "is_replay_complete": false, "is_replay_paused": false,
     "is_replay_delayed": false, "max_wal_senders": 10, "listen_addresses": "*",
     "is_read_only": false, "has_local_commits": false, "senders": [
@@ -30,7 +35,9 @@ const STATUS: &str = r#"{"is_standby": false, "conninfo": "", "restore_command":
 const CONTROL_DATA: &str = "Database cluster state: shut down\nLatest checkpoint location: 1/A\n\
     Latest checkpoint's TimeLineID: 3\nmax_connections setting: 100\n\
     max_worker_processes setting: 8\nmax_wal_senders setting: 10\n\
-    max_prepared_xacts setting: 2\nmax_locks_per_xact setting: 64\n";
+    max_prepared_xacts setting: 2\nmax_locks_per_xact setting: 64\n\
+    Database system identifier: 7\nMaximum data alignment: 8\nWAL block size: 8192\n\
+    Bytes per WAL segment: 16777216\n";
 
 fn primary() -> ServerStatus {
     serde_json::from_str(STATUS).unwrap()
@@ -123,11 +130,13 @@ fn slots_are_bounded_and_only_the_primary_keeps_log() {
         (StreamingStandby, slot("feed", "", Some(1)), false, true),
         (StreamingStandby, slot("feed", "", Some(101)), true, false),
         (StreamingStandby, slot("feed", "active", Some(101)), false, false),
-        (StreamingStandby, slot("feed", "failover", Some(1)), true, false),
+        (StreamingStandby, slot("feed", "failover", Some(1)), true, true),
         (StreamingStandby, slot("feed", "failover synced", Some(1)), false, false),
         (StreamingStandby, slot("feed", "failover synced temporary", Some(1)), false, true),
     ] {
-        let (wanted, upstream_slots) = ([own.to_owned()].into(), ["feed".to_owned()].into());
+        let is_upstream = role == StreamingStandby && slot.is_failover;
+        let upstream_slots = BTreeSet::from_iter(is_upstream.then(|| "feed".to_owned()));
+        let wanted = [own.to_owned()].into();
         let policy = SlotPolicy { role, wanted, max_bytes: 100, upstream_slots };
         let mut expected = Vec::from_iter(is_dropped.then(|| SlotChange::Drop(slot.name.clone())));
         if is_dropped || slot.name != own {
@@ -136,6 +145,8 @@ fn slots_are_bounded_and_only_the_primary_keeps_log() {
         let slots = [slot];
         assert_eq!(policy.plan(&slots), expected, "{role:?} {slots:?}");
         assert_eq!(policy.warning(&slots).is_some(), has_warning, "{role:?} {slots:?}");
+        // A rewind or a reseed removes all slots.
+        assert_eq!(policy.warning(&[]).is_some(), is_upstream);
     }
     assert_ne!(slot_name(&"a-b".parse().unwrap()), slot_name(&"a.b".parse().unwrap()));
 }
@@ -166,6 +177,45 @@ fn last_setting_counts_and_lowered_limits_are_held() {
     let held = [("max_connections".into(), 100), ("max_prepared_transactions".into(), 2)];
     assert_eq!(limits_above(&logged, &configuration.limits()), held.into());
     assert_eq!(without(b"a=1\n# \xe4\nb=2", |name, _| name == "a"), b"# \xe4\nb=2\n");
+}
+
+#[test]
+fn shutdown_waits_longer_only_for_the_sender_of_a_copy() {
+    let work = ShutdownWork { copy_senders: vec![7], ..ShutdownWork::default() };
+    for (pids, seconds, waits) in [([1, 7], 2, true), ([1, 8], 2, false), ([1, 7], 5, false)] {
+        assert_eq!(work.deserves_more_time(&pids, Duration::from_secs(seconds)), waits);
+    }
+}
+
+#[test]
+fn end_of_a_record_includes_padding_and_headers() {
+    let layout = CONTROL_DATA.parse::<ControlData>().unwrap().wal_layout;
+    for (start, length, end) in [
+        (0x30D_1A20, 114, Some(0x30D_1A98)),
+        (0x1F88, 114, Some(0x2000)),
+        (0x1F90, 114, Some(0x2020)),
+        (0xFF_FFF8, 114, Some(0x100_0098)),
+        (0x1000, 9000, None),
+        (0x1000, 0, None),
+        (u64::MAX, 114, None),
+    ] {
+        assert_eq!(layout.record_end(Lsn(start), length), end.map(Lsn), "{start:X}");
+    }
+}
+
+#[test]
+fn only_a_rejected_login_is_reported() {
+    for (reason, is_rejection) in [
+        ("FATAL:  password authentication failed for user", true),
+        ("fe_sendauth: no password supplied", true),
+        ("FATAL:  no pg_hba.conf entry for replication connection", true),
+        ("FATAL:  the database system is starting up", false),
+        ("FATAL:  sorry, too many clients already", false),
+        ("Connection refused", false),
+    ] {
+        let error = format!("psql: error: connection to server at passwords-db failed: {reason}");
+        assert_eq!(parse_rejection(&error).is_some(), is_rejection, "{reason}");
+    }
 }
 
 #[test]
@@ -226,6 +276,10 @@ fn fuzzed_answers_cause_no_panic_and_survive_quoting() {
         "host=a application_name=rome~0badcafe fallback_application_name=paris",
         "000000020000000100000006\nFATAL:  no",
         "16GB",
+        "connection failed: FATAL:  password",
+        "1\t0/10\tx\n2\t0/3002040\tx\n",
+        r#"[{"name": "tierce_rome", "is_logical": false, "is_active": true, "was_active": false,
+        "is_failover": true, "is_synced": false, "is_temporary": false, "retained_bytes": 9}]"#,
     ];
     let samples = samples.map(|sample| sample.as_bytes().to_vec());
     bolero::check!().for_each(|bytes: &[u8]| {
@@ -237,6 +291,10 @@ fn fuzzed_answers_cause_no_panic_and_survive_quoting() {
             let _ = (text.parse::<ControlData>(), LockFile::parse(&text), parse_names(&text));
             let _ = (parse_line(&text), parse_size(&text), parse_conninfo(&text));
             let _ = (find_fatal_error(&text), is_segment_removed(&text, &text));
+            let slots: Vec<Slot> = serde_json::from_str(&text).unwrap_or_default();
+            awaited_slots(&text, &slots, &BTreeSet::new());
+            let _ = (parse_last_fork(&text), timelines_to_check(9, &text));
+            let _ = (first_error(&text), parse_rejection(&text));
             let line = format_line("a", &text);
             assert_eq!((line.lines().count(), parse_line(&line)), (1, Some(("a".into(), text))));
         }

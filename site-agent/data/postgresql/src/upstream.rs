@@ -15,9 +15,9 @@ use crate::conf_file::format_line;
 use crate::control::limits_above;
 use crate::lsn::Lsn;
 use crate::observe::ServerStatus;
-use crate::peer::{NETWORK_TIMEOUTS, Peer};
+use crate::remote::{NETWORK_TIMEOUTS, RemoteServer};
 use crate::session::Session;
-use crate::slots::slot_name;
+use crate::slots::{CAN_SYNC_SLOTS, slot_name};
 
 const STREAM_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A WAL receiver says "streaming" before the primary has answered its request.
@@ -45,8 +45,8 @@ pub(crate) fn is_segment_removed(segment: &str, listing: &str) -> bool {
     segments.map(|name| &name[8..]).min() > segment.get(8..)
 }
 
-impl crate::observe::Observer {
-    /// Returns the segment for which a standby waits at `offset`, if `peer` has surely removed it.
+impl crate::observe::StatusReader {
+    /// Returns the segment for which a standby waits at `offset`, if `remote` surely removed it.
     ///
     /// # Errors
     ///
@@ -54,18 +54,18 @@ impl crate::observe::Observer {
     pub async fn find_removed_segment(
         &self,
         server: &crate::server::LocalServer,
-        peer: &Peer,
+        remote: &RemoteServer,
         offset: u64,
     ) -> Result<Option<String>> {
         let session = self.session(server).await?;
         let size = session.value("select bytes_per_wal_segment from pg_control_init()").await?;
         let segment = Lsn(offset).segment_file(self.timeline(server).await?, size);
-        let listing = peer.query(server, "select pg_ls_dir('pg_wal', true, false)").await;
+        let listing = remote.query(server, "select pg_ls_dir('pg_wal', true, false)").await;
         let is_held_up = "exists (select from pg_stat_activity where backend_type = 'startup'
             and (wait_event_type in ('Lock', 'BufferPin')
                 or wait_event ~ '^Recovery(Conflict|Pause|ApplyDelay)'))";
         let is_removed = listing.is_ok_and(|listing| is_segment_removed(&segment, &listing));
-        Ok((is_removed && !session.holds(is_held_up).await?).then_some(segment))
+        Ok((is_removed && !session.query_bool(is_held_up).await?).then_some(segment))
     }
 }
 
@@ -79,7 +79,7 @@ impl Postgresql {
     }
 
     async fn nonce_file(&self) -> Result<PathBuf> {
-        Ok(self.server.host.runtime_dir().await?.join("nonce"))
+        Ok(self.server.helper.runtime_dir().await?.join("nonce"))
     }
 
     pub(crate) async fn renew_standby_name(&self) -> Result<()> {
@@ -106,9 +106,7 @@ impl Postgresql {
             ("primary_slot_name", &slot),
             ("restore_command", restore),
         ];
-        let can_sync_slots = "current_setting('wal_level') = 'logical'
-            and current_setting('sync_replication_slots', true) is not null";
-        if session.holds(can_sync_slots).await? {
+        if session.query_bool(CAN_SYNC_SLOTS).await? {
             settings.extend([("sync_replication_slots", "on"), ("hot_standby_feedback", "on")]);
         }
         let text: String = settings.iter().map(|(name, value)| format_line(name, value)).collect();
@@ -126,6 +124,7 @@ impl Postgresql {
         let before = ServerStatus::query(&session).await?;
         let conninfo = format_conninfo(address, &self.standby_name(&before).await?, upstream);
         let is_retry = before.conninfo == conninfo;
+        self.has_upstream_slots.set(false);
         if !is_retry {
             self.unreachable_offset.set(None);
         }
@@ -134,15 +133,17 @@ impl Postgresql {
         if self.unreachable_offset.get() != Some(before.durable_offset)
             && wait_until(STREAM_TIMEOUT, async || streams_steadily(&session).await).await?
         {
+            self.reconcile_failover_slots(&session).await;
             return Ok(());
         }
         let offset = ServerStatus::query(&session).await?.durable_offset;
         if offset > before.durable_offset {
             return Ok(()); // it still replays its own log, or the archive's
         }
-        let peer = Peer::new(address);
-        peer.identify(&self.server).await?;
-        let Some(segment) = self.observer.find_removed_segment(&self.server, &peer, offset).await?
+        let remote = RemoteServer::new(address);
+        remote.identify(&self.server).await?;
+        let Some(segment) =
+            self.status_reader.find_removed_segment(&self.server, &remote, offset).await?
         else {
             self.unreachable_offset.set(None);
             bail!("it receives no log from {upstream}: {}", log.last_error());
@@ -170,7 +171,7 @@ impl Postgresql {
             session.replay_all().await
         };
         let search_archive = async {
-            let timeline = self.observer.timeline(&self.server).await?;
+            let timeline = self.status_reader.timeline(&self.server).await?;
             let known = timeline.max(self.archived_timeline.get());
             let newest = self.archive()?.find_newer_timeline(known).await;
             self.archived_timeline.set(newest.unwrap_or(self.archived_timeline.get()));
@@ -200,9 +201,9 @@ impl Postgresql {
 
 async fn streams_steadily(session: &Session) -> Result<bool> {
     let is_streaming = "exists (select from pg_stat_wal_receiver where status = 'streaming')";
-    if !session.holds(is_streaming).await? {
+    if !session.query_bool(is_streaming).await? {
         return Ok(false);
     }
     sleep(STREAM_SETTLE_TIME).await;
-    session.holds(is_streaming).await
+    session.query_bool(is_streaming).await
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use tierce_ticket::data::RejoinPolicy;
 
 /// Prepares this machine's server for management by the agent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,6 +45,13 @@ pub struct SetupPlan {
     pub params: BTreeMap<String, String>,
     /// The value of `sites` in `[ticket.data]`.
     pub sites: BTreeMap<String, String>,
+    /// The default of `max-loss`, if the store cannot honour "0".
+    pub max_loss: Option<String>,
+    /// The value of `rejoin`, if the store cannot rewind.
+    pub rejoin: Option<RejoinPolicy>,
+    /// The server stays down until the agent starts it.
+    #[serde(default)]
+    pub leaves_server_stopped: bool,
     /// The size of this machine's data, or 0 if that is unknown.
     pub size_bytes: u64,
     /// The files and directories that grow during a seed.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use nix::unistd::geteuid;
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 
 use super::Helper;
 

@@ -9,8 +9,9 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Result, anyhow, ensure};
 use serde_json::{Value, to_value};
+use tierce_containment::{has_listener, shut_down_connections};
 use tierce_driver_api::Profile;
-use tierce_driver_api::host::HelperRequest;
+use tierce_driver_api::helper::HelperRequest;
 use tierce_driver_protocol::{
     Account, Action, Failure, MAX_MESSAGE_BYTES, Reply, Request, Response,
 };
@@ -30,29 +31,27 @@ impl Helper {
 
     /// Answers the agent directly, so that the store's user cannot forge a list of processes.
     pub(crate) fn execute(&self, request: &Request) -> Reply {
-        let requested = crate::select_driver(&request.store).map(|(profile, _)| profile.directory);
-        if requested.ok().as_ref() != Some(&self.profile.directory) {
-            return Err(Failure::Outdated);
-        }
+        let requested = crate::select_driver(&request.store).ok().map(|(profile, _)| profile);
+        let profile = requested.filter(|profile| profile.directory == self.profile.directory);
+        let profile = profile.ok_or(Failure::Outdated)?;
         let matcher = ServerMatcher::new(self, &self.profile.directory);
         let result = match request.action {
             Action::ListProcesses => matcher.find_in_directory().map(Response::Processes),
-            Action::Kill => self.kill_server(&matcher, request).map(|()| Response::Done),
+            Action::Kill => Self::kill_server(&matcher, &profile, request).map(|()| Response::Done),
             _ => Err(anyhow!("it is not an action of root")),
         };
         result.map_err(|error| Failure::Failed(format!("{error:#}")))
     }
 
-    /// Patroni restarts a killed server, so the kill is a proof only if that yields a standby.
-    fn kill_server(&self, matcher: &ServerMatcher<'_>, request: &Request) -> Result<()> {
+    fn kill_server(
+        matcher: &ServerMatcher<'_>,
+        profile: &Profile,
+        request: &Request,
+    ) -> Result<()> {
         matcher.kill_all(request.deadline)?;
-        if request.store.driver == "patroni" {
-            let has_file = |name: &str| self.profile.directory.join(name).try_exists();
-            ensure!(
-                has_file("standby.signal")? || !has_file("global/pg_control")?,
-                "standby.signal is missing, so Patroni may restart the server as a primary"
-            );
-            // A server may have started before the file appeared.
+        if let Some(barrier) = profile.restart_barrier {
+            barrier.verify(&profile.directory)?;
+            // A server may have started before the marker appeared.
             matcher.kill_all(request.deadline)?;
         }
         Ok(())
@@ -81,6 +80,17 @@ impl Helper {
                 };
                 *known_pid = pids.first().copied();
                 to_value(pids)?
+            }
+            HelperRequest::CheckListeners => {
+                let pids = ServerMatcher::new(self, &self.profile.directory).find_all()?;
+                let lacks_listener = |pid: &i32| matches!(has_listener(*pid), Ok(false));
+                to_value(!pids.is_empty() && pids.iter().all(lacks_listener))?
+            }
+            HelperRequest::DisconnectClients { max_count } => {
+                for pid in ServerMatcher::new(self, &self.profile.directory).find_in_directory()? {
+                    shut_down_connections(pid, max_count)?;
+                }
+                Value::Null
             }
             HelperRequest::ReadSecret(path) => to_value(self.read_secret(&path))?,
             HelperRequest::ChangeFile(change) => to_value(self.change_file(&change)?)?,

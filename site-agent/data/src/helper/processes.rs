@@ -69,7 +69,8 @@ impl<'a> ServerMatcher<'a> {
             pids.retain(|pid| status_field(*pid, "ShdPnd:", 16).unwrap_or(0) & sigkill_bit == 0);
             if pids.is_empty() {
                 for pid in self.find_all()? {
-                    let _ = shut_down_connections(pid); // the proof does not depend on it
+                    // Its clients would wait for the disk too. The proof does not depend on this.
+                    let _ = shut_down_connections(pid, usize::MAX);
                 }
                 return Ok(());
             }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use redis::Cmd;
 use tierce_driver_api::tools::{blocking, is_same_file, run, wait_until, write_file};
 use tierce_driver_api::{
-    Context as _, DetachOutcome, Driver, Host, Peer, Profile, Result, SavedData, StoreSpec,
+    Context as _, DetachOutcome, Driver, HelperClient, Peer, Profile, Result, SavedData, StoreSpec,
     Urgency, async_trait, bail, ensure,
 };
 use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
@@ -46,13 +46,13 @@ fn detach_commands() -> Vec<Cmd> {
 pub struct Valkey {
     spec: StoreSpec,
     settings: Settings,
-    host: Host,
+    helper: HelperClient,
     session: Mutex<Option<Session>>,
 }
 
 impl Valkey {
     async fn password(&self) -> Result<String> {
-        let text = self.host.read_secret(&self.settings.password_file).await.unwrap_or_default();
+        let text = self.helper.read_secret(&self.settings.password_file).await.unwrap_or_default();
         let password = text.lines().next().map(str::trim).filter(|line| !line.is_empty());
         password
             .map(str::to_owned)
@@ -91,7 +91,7 @@ impl Valkey {
     }
 
     async fn is_running(&self) -> Result<bool> {
-        self.host.is_running(&self.settings.directory).await
+        self.helper.is_running(&self.settings.directory).await
     }
 
     fn record_path(&self) -> PathBuf {
@@ -156,9 +156,9 @@ impl Driver for Valkey {
         })
     }
 
-    fn new(spec: StoreSpec, host: Host) -> Result<Self> {
+    fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self> {
         let settings = Settings::parse(&spec.driver, &spec.params)?;
-        Ok(Self { spec, settings, host, session: Mutex::default() })
+        Ok(Self { spec, settings, helper, session: Mutex::default() })
     }
 
     async fn observe(&self) -> Result<StoreObservation> {
@@ -224,7 +224,7 @@ impl Driver for Valkey {
         // Without cgroups, the guard spares a demoted server only if it has this variable.
         server.args(self.settings.server_arguments("no")).env("TIERCE_IN_MEMORY", "1");
         let log = self.settings.directory.join("tierce.log");
-        self.host.start_server(server, &log).await?;
+        self.helper.start_server(server, &log).await?;
         let answers = async || Ok(self.query_local().await.is_ok());
         if !wait_until(Duration::from_secs(3), answers).await? {
             ensure!(
@@ -251,6 +251,13 @@ impl Driver for Valkey {
         ensure!(status.role != CopyRole::Primary, "it is a primary");
         session.send(&detach_commands()).await?;
         Ok(DetachOutcome::Detached)
+    }
+
+    /// The server does not know the names of its replicas, so this waits for all of them.
+    async fn prepare(&self, deadline: Instant) -> Result<()> {
+        const MAX_LAG_BYTES: u64 = 1 << 20;
+        let has_caught_up = async || Ok(self.query_local().await?.1.max_lag_bytes <= MAX_LAG_BYTES);
+        wait_until(deadline - Instant::now(), has_caught_up).await.map(drop)
     }
 
     async fn promote(&self, timeline: u32) -> Result<()> {
@@ -293,6 +300,7 @@ impl Driver for Valkey {
         const RETRY_INTERVAL: Duration = Duration::from_millis(10);
         let mut commands = detach_commands();
         commands.extend(["normal", "pubsub"].map(|kind| command("CLIENT KILL TYPE", &[kind])));
+        let mut eviction_count = 4_usize;
         let session = loop {
             let error = match self.query_local().await {
                 Ok((_, status)) if status.role != CopyRole::Primary => return Ok(()),
@@ -313,6 +321,12 @@ impl Driver for Valkey {
                 let _ = session.send(&kills).await;
             }
             sleep(RETRY_INTERVAL).await;
+            if is_busy(&error) && !is_running_script(&error) {
+                // The server reserves no connection, and the demotion ends its clients anyway. A
+                // pool may take the free places first. Ending all at once would hit the standbys.
+                let _ = self.helper.disconnect_clients(eviction_count).await;
+                eviction_count = eviction_count.saturating_mul(2);
+            }
         };
         // If this fails, the copy is on timeline 0 after its next start.
         let limit = (deadline - Instant::now()).min(Duration::from_secs(1)) / 4;

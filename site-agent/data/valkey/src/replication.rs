@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, timestamp, wait_until};
 use tierce_driver_api::{Context as _, Driver as _, Error, Peer, Result, bail, ensure};
 use tierce_sys::fs::{rename_durably, sync_dir};

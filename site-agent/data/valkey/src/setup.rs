@@ -11,7 +11,7 @@ use tierce_driver_api::tools::{
 };
 use tierce_driver_api::{Context as _, Result, bail, ensure};
 use tierce_sys::fs::AtomicWrite;
-use tierce_ticket::data::CopyRole;
+use tierce_ticket::data::{CopyRole, RejoinPolicy};
 use tokio::time::timeout;
 
 use crate::replication::list_data_files;
@@ -42,6 +42,9 @@ pub async fn set_up(driver: &str, request: &SetupRequest) -> Result<SetupPlan> {
         sites: sites
             .map(|(copy, host)| (copy.clone(), join_address(host, settings.port)))
             .collect(),
+        max_loss: Some("about 16MiB".to_owned()),
+        rejoin: Some(RejoinPolicy::Reseed),
+        leaves_server_stopped: true,
         seed_paths: vec![settings.directory.clone()],
         params,
         ..SetupPlan::default()
@@ -148,11 +151,19 @@ async fn check_login_at_peer(
     plan: &SetupPlan,
     password: &str,
 ) -> Result<()> {
-    for (_, address) in plan.sites.iter().filter(|(copy, _)| **copy != request.local_copy) {
+    let (mut has_stopped_node, mut is_each_stopped) = (false, true);
+    for (copy, address) in plan.sites.iter().filter(|(copy, _)| **copy != request.local_copy) {
         let login = async { Session::connect(address, Some(password)).await?.status().await };
-        if let Ok(Ok(_)) = timeout(Duration::from_secs(5), login).await {
-            return Ok(());
+        match timeout(Duration::from_secs(5), login).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) if is_not_listening(&error) => has_stopped_node |= copy.contains('.'),
+            _ => is_each_stopped = false,
         }
     }
-    bail!("it cannot log in at the primary; check the network, and give both the same requirepass")
+    // A source on a node starts only when all machines are set up.
+    ensure!(
+        has_stopped_node && is_each_stopped,
+        "it cannot log in at the primary; check the network, and give both the same requirepass"
+    );
+    Ok(())
 }

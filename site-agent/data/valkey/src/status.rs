@@ -21,6 +21,14 @@ fn parse_id(text: &str) -> Option<String> {
     is_valid.then(|| text.to_owned())
 }
 
+/// Takes a row such as `ip=10.0.0.2,state=online,offset=70,lag=1`. A replica confirms its offset
+/// each second, and `lag` is the age of that confirmation.
+fn parse_replica_offset(row: &str) -> Option<u64> {
+    let field = |name| row.split(',').find_map(|field| field.strip_prefix(name));
+    let is_responsive = field("state=")? == "online" && field("lag=")?.parse::<u64>().ok()? <= 3;
+    field("offset=").filter(|_| is_responsive)?.parse().ok()
+}
+
 impl TimelineMarker {
     /// A client can replace the function, so an invalid reply counts as a missing function.
     pub(crate) fn parse(reply: &str) -> Option<Self> {
@@ -89,6 +97,8 @@ pub(crate) struct ServerStatus {
     replication_id: String,
     /// In bytes of the replication stream. It counts writes only while there is a backlog.
     pub offset: u64,
+    /// How far the slowest responsive replica is behind.
+    pub max_lag_bytes: u64,
     pub has_backlog: bool,
     pub has_data: bool,
     pub has_aof: bool,
@@ -133,6 +143,8 @@ impl ServerStatus {
             _ => None,
         };
         let clients = number("connected_clients")?.saturating_add(number("connected_slaves")?);
+        let offset = number("master_repl_offset")?;
+        let slowest = fields.values().filter_map(|row| parse_replica_offset(row)).min();
         let unsupported_reason = if text("cluster_enabled") == "1" {
             Some("cluster mode is not supported")
         } else {
@@ -144,7 +156,8 @@ impl ServerStatus {
             config_file: text("config_file").into(),
             marker: TimelineMarker::parse(marker),
             replication_id: id("master_replid")?,
-            offset: number("master_repl_offset")?,
+            offset,
+            max_lag_bytes: slowest.map_or(0, |slowest| offset.saturating_sub(slowest)),
             has_backlog: text("repl_backlog_active") == "1",
             has_data,
             has_aof: text("aof_enabled") == "1",

@@ -8,7 +8,7 @@ use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker};
 
 const INFO: &str = "role:slave run_id:aa master_replid:bb master_repl_offset:500 loading:0 \
     repl_backlog_active:1 number_of_libraries:1 sync_full:0 maxmemory:0 maxclients:10 \
-    connected_clients:1 connected_slaves:1";
+    connected_clients:1 connected_slaves:1 slave0:state=online,offset=500,lag=0";
 const MARKER: &str = "tierce cc 3 2 100";
 
 fn observe(changes: &str, marker: &str, record: Option<&str>) -> StoreObservation {
@@ -51,6 +51,19 @@ fn role_and_health_are_independent() {
     ] {
         let observation = observe(changes, MARKER, None);
         assert_eq!((observation.role, observation.health), (role, health), "{changes}");
+    }
+}
+
+#[test]
+fn lag_is_that_of_the_slowest_responsive_replica() {
+    for (second, expected) in [
+        ("state=online,offset=100,lag=1", 400),
+        ("state=online,offset=100,lag=9", 10),
+        ("state=wait_bgsave,offset=0,lag=0", 10),
+    ] {
+        let info = format!("{INFO} slave0:ip=::1,state=online,offset=490,lag=0 slave1:{second}");
+        let status = ServerStatus::parse(&info.replace(' ', "\r\n"), "", &BTreeMap::new());
+        assert_eq!(status.unwrap().max_lag_bytes, expected, "{second}");
     }
 }
 

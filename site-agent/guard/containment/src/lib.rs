@@ -38,7 +38,7 @@ use nix::errno::Errno;
 
 pub use cgroup::{Cgroup, CgroupProcsFile, find_cgroup_root};
 pub use lease::LeasePublisher;
-pub use process_sockets::shut_down_connections;
+pub use process_sockets::{has_listener, shut_down_connections};
 pub use registration::GuardRegistration;
 pub use registry::{EnrolledResource, EnrollmentOutcome, Registry, RepairedItem};
 pub use replica::ReplicaContainment;

@@ -6,29 +6,45 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use nix::errno::Errno;
+use nix::sys::socket::{getsockopt, sockopt};
 
 use crate::Error;
 
-/// Ends the network connections of a killed process. While it waits for a frozen disk it cannot
-/// exit, and its clients would wait with it. Listeners and Unix sockets stay, since a supervisor
-/// may share them.
+/// Ends at most `max_count` network connections of a process, beginning with the highest
+/// descriptor. Listeners and Unix sockets stay, since a supervisor may share them.
 ///
 /// # Errors
 ///
 /// Fails if the caller may not trace the process.
-pub fn shut_down_connections(pid: i32) -> Result<(), Error> {
+pub fn shut_down_connections(pid: i32, mut max_count: usize) -> Result<(), Error> {
     for_each_socket(pid, |socket| {
-        if let Ok(stream) = socket.try_clone().map(TcpStream::from)
+        if max_count > 0
+            && let Ok(stream) = socket.try_clone().map(TcpStream::from)
             && stream.peer_addr().is_ok()
         {
             let _ = stream.shutdown(Shutdown::Both); // the peer may have closed it
+            max_count -= 1;
         }
         Ok(())
     })
 }
 
-/// Passes a duplicate of each socket to `visit`. A process that exits or a socket that closes
-/// during the scan is not an error.
+/// Returns true if a client could connect to the process, through a socket of any family.
+///
+/// # Errors
+///
+/// Fails if the caller may not trace the process.
+pub fn has_listener(pid: i32) -> Result<bool, Error> {
+    let mut is_listening = false;
+    for_each_socket(pid, |socket| {
+        is_listening |= getsockopt(socket, sockopt::AcceptConn)?;
+        Ok(())
+    })?;
+    Ok(is_listening)
+}
+
+/// Passes a duplicate of each socket to `visit`, the highest descriptor first. A process that exits
+/// or a socket that closes during the scan is not an error.
 pub(crate) fn for_each_socket(
     pid: i32,
     mut visit: impl FnMut(&OwnedFd) -> nix::Result<()>,
@@ -36,7 +52,7 @@ pub(crate) fn for_each_socket(
     let directory = PathBuf::from(format!("/proc/{pid}/fd"));
     let mut visit_all = || -> io::Result<()> {
         let process = pidfd_open(pid)?;
-        for entry in fs::read_dir(&directory)? {
+        for entry in Vec::from_iter(fs::read_dir(&directory)?).into_iter().rev() {
             let Some(target_fd) = socket_fd_from_link(&entry?.path()) else { continue };
             match pidfd_getfd(&process, target_fd).and_then(|socket| visit(&socket)) {
                 Err(Errno::EBADF | Errno::ENOTSOCK) => {}
@@ -90,9 +106,12 @@ mod tests {
         let accepted = OwnedFd::from(listener.accept().unwrap().0);
         let mut server = Command::new("sleep").arg("60").stdin(accepted).spawn().unwrap();
         let result =
-            shut_down_connections(server.id().cast_signed()).map(|()| client.read(&mut [0]));
+            shut_down_connections(server.id().cast_signed(), 1).map(|()| client.read(&mut [0]));
+        let pids = [server.id(), std::process::id()];
+        let listeners = pids.map(|pid| has_listener(pid.cast_signed()).ok());
         server.kill().unwrap();
         server.wait().unwrap();
         assert_eq!(result.unwrap().unwrap(), 0);
+        assert_eq!(listeners, [Some(false), Some(true)]);
     }
 }

@@ -11,8 +11,8 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -31,6 +31,9 @@ use super::workload::CLIENT_HOST;
 pub(super) const SUBSCRIBER: usize = 2;
 const VALKEY_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6379);
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+const THROTTLED_WRITE_INTERVAL: Duration = Duration::from_millis(40);
+/// A throttled client also waits this long after a refusal, and between the polls of a recovery.
+const THROTTLED_RETRY_INTERVAL: Duration = Duration::from_millis(400);
 /// An abstract socket is private to its network namespace and unaffected by partitions.
 const POSTGRES_SOCKET_NAME: &str = "pg/.s.PGSQL.5432";
 /// The floating address that follows the ticket, in runs that configure one.
@@ -81,12 +84,28 @@ impl Endpoint {
 #[derive(Default)]
 struct WriteLog {
     next_key: AtomicU64,
+    is_throttled: AtomicBool,
+    is_closed: AtomicBool,
     local_writes: Mutex<Vec<AckedWrite>>,
     service_address_writes: Mutex<Vec<AckedWrite>>,
 }
 
+impl WriteLog {
+    fn is_open(&self) -> bool {
+        !self.is_closed.load(Ordering::Relaxed)
+    }
+
+    fn pause(&self, has_succeeded: bool) {
+        sleep(match (self.is_throttled.load(Ordering::Relaxed), has_succeeded) {
+            (false, _) => WRITE_INTERVAL,
+            (true, true) => THROTTLED_WRITE_INTERVAL,
+            (true, false) => THROTTLED_RETRY_INTERVAL,
+        });
+    }
+}
+
 /// Writes at a site until the connection breaks.
-type ClientLoop = fn(usize, &Endpoint, &Weak<WriteLog>) -> anyhow::Result<()>;
+type ClientLoop = fn(usize, &Endpoint, &WriteLog) -> anyhow::Result<()>;
 
 /// Handle to the client threads of both sites. Dropping it stops them.
 pub(super) struct LoadClients {
@@ -112,6 +131,16 @@ impl LoadClients {
         Ok(clients)
     }
 
+    /// Saves processor time in runs that measure no downtime.
+    pub(super) fn throttle(&self) {
+        self.log.is_throttled.store(true, Ordering::Relaxed);
+    }
+
+    /// Sleeps as long as a client does after a refusal.
+    pub(super) fn back_off(&self) {
+        self.log.pause(false);
+    }
+
     pub(super) fn start_service_clients(&self) {
         self.spawn_at_each_site(run_service_client);
     }
@@ -124,10 +153,11 @@ impl LoadClients {
 
     fn spawn_at_each_site(&self, client: ClientLoop) {
         for (site, endpoint) in self.endpoints[..SUBSCRIBER].iter().cloned().enumerate() {
-            let log = Arc::downgrade(&self.log);
+            let log = Arc::clone(&self.log);
             std::thread::spawn(move || {
-                while client(site, &endpoint, &log).is_err() && log.strong_count() > 0 {
-                    sleep(2 * WRITE_INTERVAL);
+                while client(site, &endpoint, &log).is_err() && log.is_open() {
+                    sleep(WRITE_INTERVAL);
+                    log.pause(false);
                 }
             });
         }
@@ -161,9 +191,15 @@ impl LoadClients {
     }
 }
 
-fn run_local_client(site: usize, endpoint: &Endpoint, log: &Weak<WriteLog>) -> anyhow::Result<()> {
+impl Drop for LoadClients {
+    fn drop(&mut self) {
+        self.log.is_closed.store(true, Ordering::Relaxed);
+    }
+}
+
+fn run_local_client(site: usize, endpoint: &Endpoint, log: &WriteLog) -> anyhow::Result<()> {
     let mut connection = endpoint.connect_local(None)?;
-    while let Some(log) = log.upgrade() {
+    while log.is_open() {
         let (key, sent_at) = (log.next_key.fetch_add(1, Ordering::Relaxed), MonoTime::now());
         let row = connection.query(&endpoint.store.write_query(key))?.unwrap_or_default();
         if let Some((timeline, offset)) = endpoint.store.parse_position(&row) {
@@ -171,22 +207,18 @@ fn run_local_client(site: usize, endpoint: &Endpoint, log: &Weak<WriteLog>) -> a
             let mut writes = log.local_writes.lock().unwrap_or_else(PoisonError::into_inner);
             writes.push(AckedWrite { key, site, timeline, wal_offset: offset, sent_at, acked_at });
         }
-        sleep(WRITE_INTERVAL);
+        log.pause(!row.is_empty());
     }
     Ok(())
 }
 
 /// Commits over the service address. It emits only WAL messages and inserts no rows, because the
 /// loss check needs rows to be committed in key order, which a second inserting client would break.
-fn run_service_client(
-    site: usize,
-    endpoint: &Endpoint,
-    log: &Weak<WriteLog>,
-) -> anyhow::Result<()> {
+fn run_service_client(site: usize, endpoint: &Endpoint, log: &WriteLog) -> anyhow::Result<()> {
     let mut connection = endpoint.connect_tcp(SERVICE_ADDRESS)?;
     let sql =
         format!("select {TIMELINE_SQL}, pg_logical_emit_message(true, 'service', '') - '0/0'");
-    while let Some(log) = log.upgrade() {
+    while log.is_open() {
         let sent_at = MonoTime::now();
         let row = connection.query(&sql)?.unwrap_or_default();
         if let Some((timeline, offset)) = endpoint.store.parse_position(&row) {
@@ -200,7 +232,7 @@ fn run_service_client(
             };
             log.service_address_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
         }
-        sleep(WRITE_INTERVAL);
+        log.pause(!row.is_empty());
     }
     Ok(())
 }

@@ -55,7 +55,8 @@ pub(super) fn wait_for_replication(
     let mut since = BTreeMap::new();
     let found = poll_until(clients.recovery_timeout, || {
         let (from, primary) = (MonoTime::now(), cluster.healthy_primary());
-        sleep(Duration::from_millis(50));
+        sleep(Duration::from_millis(40));
+        clients.back_off();
         let write =
             clients.first_write_after(0, from).or_else(|| clients.first_write_after(1, from))?;
         sleep(Duration::from_millis(50));
@@ -99,6 +100,10 @@ fn measure_downtime(
         workload.start(cluster, primary)?;
         clients.recovery_timeout = workload.recovery_timeout();
         pause = Duration::from_secs(options.warm_up_seconds);
+    }
+    if matches!(product, Product::Peer(_)) {
+        // A peer's rejoin has no limit, and the later figures depend on it.
+        clients.recovery_timeout *= 3;
     }
     let count_lost = |last: AckedWrite| -> anyhow::Result<usize> {
         let keys =

@@ -1,6 +1,6 @@
 //! Injects random faults under load. After each round, replication must recover unaided, and the
 //! acknowledged writes are checked against both copies. A soak adds a workload, and plays one of a
-//! DBA's ordinary events after each round.
+//! DBA's ordinary events after each round, and another one during some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -33,6 +33,7 @@ use crate::testbed::Testbed;
 pub(super) const ASYNC_MAX_LOSS: &str = "4MiB";
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SECOND_FAULT_PROBABILITY: f64 = 0.5;
+const CONCURRENT_EVENT_PROBABILITY: f64 = 0.5;
 
 pub(super) struct Scenario {
     name: &'static str,
@@ -67,6 +68,7 @@ impl Scenario {
 #[derive(Debug, Default)]
 struct NemesisStats {
     event_count: usize,
+    concurrent_event_count: usize,
     failed_events: usize,
     stopped_healthy_primaries: usize,
     fault_counts: BTreeMap<FaultKind, usize>,
@@ -79,8 +81,7 @@ struct NemesisStats {
     overlap_after_thaw_ms: Vec<f64>,
     diverged_rounds: usize,
     rejoin_ms: Vec<f64>,
-    unrecovered_rounds: usize,
-    rounds_with_failed_start: usize,
+    manual_steps: usize,
 }
 
 impl NemesisStats {
@@ -141,8 +142,12 @@ impl<'a> NemesisFixture<'a> {
             has_guard: scenario.has_guard,
             ..options
         };
+        eprintln!("  starting the cluster");
         let mut database = TierceDatabase::start(store, script, scenario.max_loss, options)?;
         let mut clients = LoadClients::start(&database, store)?;
+        if workload.is_some() {
+            clients.throttle();
+        }
         if store == Store::Postgresql {
             clients.start_service_clients();
         }
@@ -155,7 +160,9 @@ impl<'a> NemesisFixture<'a> {
             database.0.cluster.restart_daemon(site)?;
             let (socket, estimate_tx) =
                 (database.0.cluster.control_socket(site), estimate_tx.clone());
-            std::thread::spawn(move || poll_loss_estimates(site, &socket, &estimate_tx));
+            if scenario.max_loss != "0" {
+                std::thread::spawn(move || poll_loss_estimates(site, &socket, &estimate_tx));
+            }
         }
         let has_subscriber = workload.is_some() && store == Store::Postgresql;
         if let Some(workload) = &mut workload {
@@ -163,6 +170,7 @@ impl<'a> NemesisFixture<'a> {
             workload.start(&database, primary)?;
             clients.recovery_timeout = workload.recovery_timeout();
             if has_subscriber {
+                eprintln!("  subscribing");
                 workload.run_at_client("subscribe").with_context(|| database.diagnostics())?;
             }
         }
@@ -185,9 +193,23 @@ impl<'a> NemesisFixture<'a> {
     fn run_fault_round(
         &mut self,
         faults: &[Fault],
+        concurrent_event: Option<&str>,
         stats: &mut NemesisStats,
     ) -> anyhow::Result<bool> {
+        if let Some(event) = concurrent_event {
+            eprintln!("    meanwhile: {event}");
+            stats.concurrent_event_count += 1;
+            // A fault may make the event itself fail, so only the outcome of the round is judged.
+            for site in [PARIS, ROME] {
+                self.run_dba_script(site, &format!("spawn {event}"))?;
+            }
+        }
         let thawed = self.inject_faults(faults)?;
+        if concurrent_event.is_some() {
+            for site in [PARIS, ROME] {
+                self.run_dba_script(site, "join")?;
+            }
+        }
         let is_spared = matches!(faults, [fault] if fault.spares(self.last_checked_write.site));
         self.check_round(thawed, is_spared, stats)
     }
@@ -228,7 +250,7 @@ impl<'a> NemesisFixture<'a> {
                 Ok(found) => found,
                 Err(reason) => {
                     eprintln!("    MANUAL STEP: {reason}");
-                    stats.unrecovered_rounds += 1;
+                    stats.manual_steps += 1;
                     let writes = self.clients.lock_local_writes().clone();
                     self.record_stale_service_writes(&writes, stats);
                     let mut stale_writes = find_split_brain_writes(&writes, &writes);
@@ -258,15 +280,19 @@ impl<'a> NemesisFixture<'a> {
         self.record_lost_and_stale_writes(last, keys, thawed, stats);
         if !is_subscriber_equal {
             eprintln!("    MANUAL STEP: the subscriber's rows differ from the primary's");
-            stats.unrecovered_rounds += 1;
+            stats.manual_steps += 1;
             return Ok(false);
         }
-        stats.rounds_with_failed_start += usize::from(self.database.clear_failed_start());
+        stats.manual_steps += usize::from(self.database.clear_failed_start());
         // Delete the backups that Tierce has made of the data directory. Tierce never deletes them,
         // and they would fill the small test disks.
         for site in [PARIS, ROME] {
             let remove = r#"rm -rf "$DATA".saved-* "$DATA".volume/*.saved-* "$DATA"/*/saved-*"#;
             self.database.0.run_shell(site, remove)?;
+            if self.workload.is_some() {
+                // Otherwise the sparse image grows to its full size on the host.
+                self.database.0.run_shell(site, r#"fstrim -m 16M "${DATA%/*}" || true"#)?;
+            }
         }
         Ok(true)
     }
@@ -430,12 +456,19 @@ pub(super) fn run_random_faults(
         ..NemesisStats::default()
     };
     let mut fixture = NemesisFixture::start(testbed, scenario)?;
-    let mut events = options.events.clone();
-    if events.is_empty() {
-        events.extend(fixture.run_dba_script(PARIS, "list")?.split_whitespace().map(str::to_owned));
-    }
+    let list_events = |action| -> anyhow::Result<Vec<String>> {
+        let names = fixture.run_dba_script(PARIS, action)?;
+        let names = names.split_whitespace().map(str::to_owned);
+        Ok(names
+            .filter(|name| options.events.is_empty() || options.events.contains(name))
+            .collect())
+    };
+    let is_soak = scenario.workload.is_some();
+    let mut events = Deck::new(if is_soak { list_events("list")? } else { Vec::new() });
+    anyhow::ensure!(!is_soak || !events.all.is_empty(), "this store has no such event");
+    let mut concurrent_events = Deck::new(list_events("list-concurrent")?);
     let (mut random, started_at) = (testbed.seeded_rng(3), Instant::now());
-    let (mut unused_kinds, mut unused_events) = (Vec::new(), Vec::new());
+    let mut first_kinds = Deck::new(kinds.clone());
     let count = |stats: &NemesisStats| stats.fault_counts.values().sum::<usize>();
     let count_violations = |t: &NemesisStats| {
         let slow = t
@@ -447,17 +480,17 @@ pub(super) fn run_random_faults(
             + t.split_brain_write_count
             + t.split_brain_service_writes
             + t.diverged_rounds
-            + t.unrecovered_rounds
-            + t.rounds_with_failed_start
+            + t.manual_steps
             + t.failed_events
             + t.stopped_healthy_primaries
             + slow
     };
     while count(&stats) < options.faults
         || stats.fault_counts.values().any(|fired| *fired < options.min_per_kind)
+        || stats.event_count < options.min_per_kind * events.all.len()
         || started_at.elapsed().as_secs_f64() < options.minutes * 60.0
     {
-        let next_kind = draw_without_replacement(&kinds, &mut unused_kinds, &mut random);
+        let next_kind = first_kinds.draw(&mut random).context("no kind of fault is selected")?;
         let random_kind = kinds[(random.fraction() * kinds.len() as f64) as usize];
         let [first, second] = [next_kind, random_kind]
             .map(|kind| Fault::random(kind, &mut random, fixture.last_checked_write.site, promise));
@@ -472,9 +505,10 @@ pub(super) fn run_random_faults(
             eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", started_at.elapsed());
         }
         let before = count_violations(&stats);
-        let mut recovered = fixture.run_fault_round(&faults, &mut stats)?;
-        if recovered && scenario.workload.is_some() {
-            let event = draw_without_replacement(&events, &mut unused_events, &mut random);
+        let has_event = is_soak && random.chance(CONCURRENT_EVENT_PROBABILITY);
+        let event = has_event.then(|| concurrent_events.draw(&mut random)).flatten();
+        let mut recovered = fixture.run_fault_round(&faults, event.as_deref(), &mut stats)?;
+        if recovered && let Some(event) = events.draw(&mut random) {
             eprintln!("  event at {:.0?}: {event}", started_at.elapsed());
             recovered = fixture.run_event_round(&event, &mut stats)?;
         }
@@ -492,15 +526,29 @@ pub(super) fn run_random_faults(
         "no write has reached the service address"
     );
     let Some(workload) = &fixture.workload else { return Ok(()) };
+    eprintln!("  final checks at {:.0?}", started_at.elapsed());
     workload.run_at_client("report")?;
     workload.run_at_client("restore").context("restoring the first backup")
 }
 
-fn draw_without_replacement<T: Clone>(all: &[T], unused: &mut Vec<T>, random: &mut Random) -> T {
-    if unused.is_empty() {
-        unused.extend_from_slice(all);
+/// Draws without replacement, and starts over when all items have been drawn.
+struct Deck<T> {
+    all: Vec<T>,
+    unused: Vec<T>,
+}
+
+impl<T: Clone> Deck<T> {
+    fn new(all: Vec<T>) -> Self {
+        Self { all, unused: Vec::new() }
     }
-    unused.swap_remove((random.fraction() * unused.len() as f64) as usize)
+
+    fn draw(&mut self, random: &mut Random) -> Option<T> {
+        if self.unused.is_empty() {
+            self.unused.clone_from(&self.all);
+        }
+        let len = self.unused.len();
+        (len > 0).then(|| self.unused.swap_remove((random.fraction() * len as f64) as usize))
+    }
 }
 
 fn add_result_rows(scenario: &Scenario, stats: &NemesisStats, table: &mut Table) {
@@ -545,12 +593,11 @@ fn add_result_rows(scenario: &Scenario, stats: &NemesisStats, table: &mut Table)
     row("unequal-copies", "rounds", stats.diverged_rounds as f64, zero, none());
     row("healthy-primary-stopped", "rounds", stats.stopped_healthy_primaries as f64, zero, none());
     if scenario.workload.is_some() {
-        let note = format!("of {}", stats.event_count);
+        let note =
+            format!("of {}; {} more met a fault", stats.event_count, stats.concurrent_event_count);
         row("failed-events", "events", stats.failed_events as f64, zero, note);
     }
-    row("manual-steps", "rounds", stats.unrecovered_rounds as f64, zero, none());
-    let note = "status kept the finding after the site was ready again".to_owned();
-    row("failed-starts", "rounds", stats.rounds_with_failed_start as f64, None, note);
+    row("manual-steps", "rounds", stats.manual_steps as f64, zero, none());
     for (metric, q, limit) in
         [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, scenario.max_rejoin_ms())]
     {

@@ -59,7 +59,7 @@ impl TierceDatabase {
         let findings = self.0.cluster.status(PARIS).map(|status| status.findings);
         let found =
             findings.into_iter().flatten().find(|f| f.text.contains(FAILED_START_FINDING_TEXT));
-        found.inspect(|finding| eprintln!("    {}", finding.text)).is_some()
+        found.inspect(|finding| eprintln!("    MANUAL STEP: {}", finding.text)).is_some()
             && self.run_cli(PARIS, "tickets resume db").is_some()
     }
 

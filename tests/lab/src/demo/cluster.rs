@@ -589,11 +589,13 @@ fn create_private_dir(pid: u32) -> std::io::Result<PathBuf> {
 /// Another program could take a port before it is used, but that is unlikely on loopback.
 fn find_free_ports() -> std::io::Result<[u16; MEMBER_COUNT]> {
     let mut ports = [0; MEMBER_COUNT];
-    let mut held = Vec::new();
+    // The relay could get an ephemeral port again before its member binds it. The kernel's choice
+    // only keeps concurrent demos apart.
+    let random = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+    let mut free = (12_000 + random % 20_000..32_768)
+        .filter(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
     for port in &mut ports {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        *port = socket.local_addr()?.port();
-        held.push(socket);
+        *port = free.next().ok_or(std::io::ErrorKind::AddrInUse)?;
     }
     Ok(ports)
 }

@@ -40,7 +40,8 @@ impl HistoryChecker {
         events: &[RegistryEvent],
     ) {
         for event in events.iter().filter(|_| !self.applied_events.contains_key(&index)) {
-            if let RegistryEvent::Data { event: DataEvent::Promoted { fork, loss }, .. } = event {
+            if let RegistryEvent::Data { event: DataEvent::Promoted { fork, loss, .. }, .. } = event
+            {
                 self.unchecked_promotions.push_back((fork.clone(), *loss));
             }
         }

@@ -92,10 +92,24 @@ fn major_upgrade_keeps_each_write_and_survives_a_failed_conversion() {
     upgrade(PARIS, "--data-checksums", "does not use data checksums");
     // This passes the check, and fails in the middle of the conversion.
     let undeletable = "--no-data-checksums && mkdir -p $DATA-new/pg_xact/of/root";
+    // A copy of the old server during the conversion shows what a crash would leave.
+    let crash = "setsid -f sh -c 'while [ -e $DATA/standby.signal ]; do sleep 0.1; done
+        cp -a $DATA $DATA-crashed; rm $DATA-crashed/postmaster.pid' >/dev/null 2>&1";
+    scenario.run_shell(PARIS, crash).unwrap();
     upgrade(PARIS, undeletable, "the old version serves again");
+    for (programs, copy) in
+        [("/usr/lib/postgresql/$(cat $DATA/PG_VERSION)/bin", "crashed"), (programs, "new")]
+    {
+        let start = format!("timeout 20 {programs}/postgres -D $DATA-{copy} -p 5499 2>&1");
+        let output =
+            scenario.run_shell(PARIS, &format!("runuser -u postgres -- {start}; :")).unwrap();
+        assert!(output.contains("only Tierce may start"), "{output}");
+    }
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     upgrade(PARIS, "--no-data-checksums", "status 0");
     upgrade(ROME, "", "status 0");
+    let history = scenario.run_tierce_checked(PARIS, "tickets history db");
+    assert!(history.contains("as in an upgrade") && !history.contains("unknown"), "{history}");
     scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
     scenario.wait_for_acked_writes(ROME);
     assert!(scenario.run_database_statement(ROME, "show data_directory").contains("-new"));

@@ -60,13 +60,54 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
     assert!(scenario.run_tierce_checked(PARIS, "tickets history db").contains("is saved in"));
 
-    assert_primary_survives_log_reset(&scenario);
-
     // With replication cut, the primary resumes commits only after the ledger no longer lists the
-    // standby as synchronous (rule D6).
+    // standby as synchronous (rule D6). A second waiting commit locks the log and the accounts.
     scenario.cut_replication(3306).unwrap();
+    scenario.run_database_statement(PARIS, "do sleep(0.2); create user late");
     scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
     scenario.wait_for_acked_writes(PARIS);
+}
+
+#[test]
+#[ignore = "a minute"]
+fn backups_neither_acknowledge_commits_nor_block_a_failover() {
+    let Some(mut scenario) = ReplicationScenario::start("mariadb", "max-loss = \"0\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+
+    // A restored backup replicates in the name of rome, which is cut off (O4).
+    scenario.run_script_action(ROME, &["backup"]).unwrap();
+    scenario.cut_replication(3306).unwrap();
+    scenario.run_script_action(PARIS, &["restore"]).unwrap();
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
+    scenario.wait_until(PARIS, "only the backup is connected", || {
+        let query = "show slave hosts; show status like 'Rpl_semi_sync_master_clients'";
+        let answer = scenario.run_database_statement(PARIS, query);
+        (answer.contains("rome") && answer.ends_with("clients\t0\n")).then_some(())
+    });
+    for _ in 0..20 {
+        scenario.wait_for_acked_writes(PARIS);
+        let waits = scenario.run_database_statement(PARIS, "select @@rpl_semi_sync_master_enabled");
+        assert_eq!(waits, "0\n");
+    }
+    scenario.run_shell(PARIS, "kill -9 $(cat $DATA/../backup/*.pid)").unwrap();
+    scenario.heal_replication().unwrap();
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+
+    // A backup's lock stops the applier. A move must leave the primary alone (O5).
+    let timeline = || scenario.run_database_statement(PARIS, "select timeline from tierce.copy");
+    let before = timeline();
+    scenario.run_script_action(ROME, &["stall"]).unwrap();
+    scenario.wait_until(PARIS, "rome lags", || {
+        scenario.cluster.status(PARIS)?.tickets[0].copies[ROME].lag.filter(|lag| *lag > 100)
+    });
+    let (succeeded, output) = scenario.run_tierce(PARIS, "tickets move db --to rome --wait 26s");
+    assert!(!succeeded && output.contains("does not catch up"), "{output}");
+    assert_eq!(timeline(), before);
+    scenario.cluster.power_off(PARIS);
+    scenario.wait_for_acked_writes(ROME);
+    assert_eq!(scenario.count_lost_writes(ROME), 0);
 }
 
 #[test]
@@ -169,7 +210,11 @@ fn assert_busy_primary_moves_without_restart(scenario: &ReplicationScenario) {
 }
 
 /// Commits do not wait during `RESET MASTER`, so the standby must not take over afterwards.
-fn assert_primary_survives_log_reset(scenario: &ReplicationScenario) {
+#[test]
+#[ignore = "two seeds"]
+fn primary_survives_log_reset() {
+    let Some(scenario) = ReplicationScenario::start("mariadb", "max-loss = \"0\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     scenario.run_database_statement(PARIS, "create table app.f (x float); reset master");
     scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
     scenario.wait_until(PARIS, "the log is renumbered", || {

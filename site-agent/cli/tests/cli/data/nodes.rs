@@ -243,6 +243,25 @@ fn primary_on_frozen_node_is_muted() {
 }
 
 #[test]
+#[ignore = "a minute"]
+fn stuck_primary_moves_to_a_sibling_and_then_to_another_site() {
+    if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = '0'\nstuck-timeout = '8s'");
+    scenario.start_primary_at_paris(Empty, [Synchronous; 3]);
+    let break_storage = "mount --bind -o ro /run/data/pg /run/data/pg";
+    scenario.0.run_shell(0, break_storage).unwrap();
+    let successor = scenario.wait_for_acked_writes(&NODES_WITH_DATA_COPY[1..]);
+    assert_eq!(successor, 1, "{}", scenario.collect_diagnostics());
+    scenario.wait_until("rome is synchronous", || {
+        (scenario.0.ticket_view(1, "db")?.copies[2].state == Synchronous).then_some(())
+    });
+    scenario.0.run_shell(1, break_storage).unwrap();
+    scenario.assert_no_writes_lost(scenario.wait_for_acked_writes(&NODES_WITH_DATA_COPY[2..]));
+}
+
+#[test]
 fn primary_fails_over_within_site_first_without_loss() {
     if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
@@ -317,6 +336,7 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
     scenario.wait_for_acked_writes(&[1]);
     scenario.wait_for_copy_states([Standby, Primary, Standby, Standby]);
     let history = scenario.run_tierce_checked(2, "tickets history db");
+    assert!(history.contains("may lose about 16MiB"), "{history}");
     let moved = history.lines().find(|line| line.contains("promotes its copy"));
     assert!(moved.is_some_and(|line| line.ends_with("and loses nothing")), "{history}");
 

@@ -30,6 +30,16 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
         return;
     };
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    // The archive is a list of names, and fails without its file. Each server restarts below.
+    let archive = scenario.data_dir(PARIS).with_extension("archive").display().to_string();
+    let command = format!("archive_command = 'test -w {archive} && ls %p >>{archive}'");
+    let open_archive = format!("install -o postgres /dev/null {archive}");
+    scenario.run_shell(PARIS, &open_archive).unwrap();
+    for site in [PARIS, ROME] {
+        for setting in ["archive_mode = on", &command] {
+            scenario.run_database_statement(site, &format!("alter system set {setting}"));
+        }
+    }
     println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
     scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
 
@@ -47,6 +57,11 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.cluster.start_daemon(ROME).unwrap();
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
+    fs::remove_file(&archive).unwrap();
+    let unarchived =
+        scenario.run_database_statement(PARIS, "select pg_walfile_name(pg_switch_wal())");
+    scenario.wait_for_acked_writes(PARIS);
+
     // The primary is cut off while its Patroni and its etcd hang. Then both wake up.
     signal_program(&scenario, PARIS, "STOP", "patroni");
     signal_program(&scenario, PARIS, "STOP", "etcd");
@@ -59,6 +74,7 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
             "! test -e $DATA/postmaster.pid || ! test -e /proc/$(head -1 $DATA/postmaster.pid)",
         )
         .unwrap();
+    scenario.run_shell(PARIS, &open_archive).unwrap();
     signal_program(&scenario, PARIS, "CONT", "etcd");
     signal_program(&scenario, PARIS, "CONT", "patroni");
     scenario.cluster.net().end_isolation(PARIS);
@@ -71,6 +87,9 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     wait_for_standby_leader(&scenario, ROME);
     scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.wait_until(ROME, "paris has archived its backlog", || {
+        fs::read_to_string(&archive).unwrap().contains(&unarchived).then_some(())
+    });
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
     let history = scenario.run_tierce_checked(PARIS, "tickets history db");
     assert!(history.contains("is saved in"), "{history}");
@@ -91,12 +110,26 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     };
     scenario.wait_for_acked_writes(PARIS);
     let before = timeline(&scenario);
+    let marker = scenario.data_dir(PARIS).join("standby.signal");
+    fs::remove_file(&marker).unwrap();
+    let slot = "select pg_create_logical_replication_slot('feed', 'pgoutput')";
+    scenario.run_database_statement(PARIS, slot);
+    scenario
+        .run_shell(PARIS, "echo host replication all 10.0.0.0/8 md5 >>$DATA/pg_hba.conf")
+        .unwrap();
     // A primary that has no WAL sender left is only busy, and must stay as it is (rule O1).
     let fill = "for n in $(seq 11); do psql -h @pg -U postgres replication=database \
                 -c 'select pg_sleep(3)' 2>&1 & done; wait";
     assert!(scenario.run_shell(PARIS, fill).unwrap().contains("max_wal_senders"));
     scenario.wait_for_acked_writes(PARIS);
     assert_eq!(timeline(&scenario), before);
+    scenario.wait_for_status_text(ROME, "admits replicator");
+    scenario.wait_for_status_text(ROME, "logical slot feed");
+    scenario.wait_until(PARIS, "the primary has standby.signal again", || {
+        marker.exists().then_some(())
+    });
+    scenario.run_database_statement(PARIS, "select pg_drop_replication_slot('feed')");
+    scenario.run_shell(PARIS, "sed -i /md5/d $DATA/pg_hba.conf").unwrap();
     scenario.run_shell(PARIS, "kill -s QUIT $(head -1 $DATA/postmaster.pid)").unwrap();
     scenario.wait_until(PARIS, "a new timeline", || (timeline(&scenario) > before).then_some(()));
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);

@@ -49,12 +49,17 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
             .run_tierce_checked(PARIS, "tickets move db --to rome --plan")
             .contains("would lose nothing")
     );
+    // The move does not depend on the old primary's next start.
+    scenario.run_shell(PARIS, "echo nonsense >>$DATA/pg_hba.conf").unwrap();
     println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_acked_writes(ROME);
+    scenario.run_shell(PARIS, "sed -i /^nonsense/d $DATA/pg_hba.conf").unwrap();
     scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
 
     // The archive is slow, and a test restore has left the next timeline's history there.
     let restore = "sleep 0.6; test %f = 00000004.history && echo 3 0/1 test >%p";
     scenario.set_system(PARIS, "restore_command", restore);
+    scenario.set_system(PARIS, "recovery_min_apply_delay", "1h");
     scenario.run_database_statement(PARIS, "select pg_wal_replay_pause()");
     scenario.wait_for_status_text(ROME, "replay is paused");
     scenario.cluster.power_off(ROME);
@@ -191,6 +196,11 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     scenario.wait_for_copy_states(PARIS, [Primary, Diverged]);
     scenario.wait_for_status_text(PARIS, "at rome: tierce tickets rewind db");
     assert!(!scenario.run_tierce(PARIS, "tickets move db --to rome").0);
+    // A file that the primary cannot read stops the rewind before it changes the copy.
+    scenario.run_shell(PARIS, "install -m 600 $DATA/PG_VERSION $DATA/stray").unwrap();
+    let (succeeded, output) = scenario.run_tierce(ROME, "tickets rewind db");
+    assert!(!succeeded && output.contains("cannot read the primary's files"), "{output}");
+    scenario.run_shell(PARIS, "rm $DATA/stray").unwrap();
     // Without disk space to save the diverged writes, the rewind must leave the copy unchanged.
     let saved = format!(
         "$DATA.saved-3-{}",
@@ -254,10 +264,22 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
     // Break replication with a wrong password, and shift rome's wall clock by an hour each way. The
     // copy's lag in seconds must not depend on that clock.
     scenario.run_database_statement(PARIS, "alter role tierce password 'other'");
+    // Open sessions hide that fault and these two. Status shows them all, and refuses a move.
+    let reject = "sed -i '1i local all all reject' $DATA/pg_hba.conf";
+    let reload = "kill -HUP $(head -n 1 $DATA/postmaster.pid)";
+    scenario.run_shell(ROME, &format!("{reject} && {reload}")).unwrap();
+    scenario.run_shell(PARIS, "echo work_mem = 64 MB >>$DATA/postgresql.conf").unwrap();
+    for text in ["cannot log in to paris again", "log in to the local server", "has an error"] {
+        scenario.wait_for_status_text(PARIS, text);
+    }
+    let plan = scenario.run_tierce(PARIS, "tickets move db --to rome --plan").1;
+    assert!(plan.contains("rome could not promote its copy"), "{plan}");
+    scenario.run_shell(ROME, &format!("sed -i 1d $DATA/pg_hba.conf && {reload}")).unwrap();
+    scenario.run_shell(PARIS, "sed -i '/= 64 MB/d' $DATA/postgresql.conf").unwrap();
     scenario
         .run_database_statement(PARIS, "select pg_terminate_backend(pid) from pg_stat_replication");
     clock.set_offset(-3_600).unwrap();
-    wait_for_reported_fault(&scenario, "password authentication failed");
+    wait_for_reported_fault(&scenario, "FATAL:  password authentication failed");
     scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
     assert!(!scenario.run_tierce(PARIS, "tickets move db --to rome").0);
     clock.set_offset(3_600).unwrap();
@@ -284,7 +306,8 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
     scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
 
     // Replace rome's data directory with an unrelated database.
-    let initdb = "runuser -u postgres -- $(ls /usr/lib/postgresql/*/bin/initdb | tail -1) -N rome";
+    let initdb = "runuser -u postgres -- \
+        $(ls ${TIERCE_POSTGRESQL_BIN:-/usr/lib/postgresql/*/bin}/initdb | tail -1) -N rome";
     replace_data(
         &mut scenario,
         &format!("{initdb} -A trust && cp -p paris/p*ql.conf paris/pg_hba.conf rome"),

@@ -1,6 +1,6 @@
 //! Tests PostgreSQL with a WAL archive, replication slots and readers at the standby.
 
-use tierce_api::control::CopyState::{Primary, Synchronous};
+use tierce_api::control::CopyState::{Primary, Standby, Synchronous};
 use tierce_rig::data_store::{PARIS, ROME};
 use tierce_rig::has_root_and_programs;
 
@@ -43,6 +43,7 @@ impl ReplicationScenario {
             self.run_database_statement(PARIS, "select pg_switch_wal(), pg_sleep(1); checkpoint");
             (!self.data_dir(PARIS).join("pg_wal").join(segment.trim()).exists()).then_some(())
         });
+        self.run_tierce_checked(PARIS, "data resume db");
         self.power_on(ROME).unwrap();
         self.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     }
@@ -74,14 +75,26 @@ fn pgbackrest_recovers_across_a_move_during_which_the_archive_hung() {
         scenario
             .run_database_statement(PARIS, "insert into t default values; select pg_switch_wal()");
     }
+    // Rome sees a timeline that the archive lacks. It skips that number, as it would after a
+    // promotion that only the ledger has.
+    scenario.wait_for_acked_writes(PARIS);
+    let skipped =
+        format!("{:08X}.history", scenario.acked_writes(PARIS).last().unwrap().timeline + 1);
+    scenario.set_system(
+        ROME,
+        "restore_command",
+        &format!("[ %f = {skipped} ] && mkdir ../seen && touch %p || {get}"),
+    );
     scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
     scenario.wait_for_acked_writes(ROME);
+    scenario.run_shell(ROME, &format!("grep reserved $DATA/pg_wal/{skipped}")).unwrap();
     let before = scenario.all_acked_writes();
     scenario.run_database_statement(ROME, "select pg_create_restore_point('good')");
     scenario.run_database_statement(ROME, "create table mistake ()");
     scenario.run_database_statement(ROME, "select pg_switch_wal()");
     scenario.run_as_postgres(ROME, "rm hang");
     scenario.wait_until(ROME, "all is archived", || {
+        scenario.run_shell(ROME, &format!("ls {shared}/archive/db/*/{skipped}")).ok()?;
         scenario.run_shell(ROME, "! find $DATA/.. -name '*.ready' | grep .").ok()
     });
 
@@ -120,6 +133,9 @@ fn standby_beyond_its_slot_reads_the_archive_or_is_reseeded() {
         ("restore_command", "test -e ../%f.gz && zcat ../%f.gz >%p"),
     ]);
     for is_reseeded in [false, true] {
+        if is_reseeded {
+            scenario.run_tierce_checked(PARIS, "data pause db");
+        }
         scenario.outrun_rome();
         let history = scenario.run_tierce_checked(PARIS, "tickets history db");
         assert_eq!(history.contains("is saved in"), is_reseeded, "{history}");
@@ -187,4 +203,35 @@ fn reader_at_the_standby_does_not_prevent_a_failover() {
     scenario.cluster.power_off(PARIS);
     scenario.wait_for_acked_writes(ROME);
     assert_eq!(scenario.count_lost_writes(ROME), 0);
+}
+
+#[test]
+#[ignore = "a minute"]
+fn standby_with_half_of_a_fork_segment_takes_over() {
+    let settings = "max-loss = \"about 16MiB\"\nrejoin = \"rewind\"";
+    for is_rebooted in [false, true] {
+        let Some(mut scenario) = ReplicationScenario::start("postgresql", settings) else { return };
+        scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+        let fill = "select pg_switch_wal(); create table big as select generate_series(1, 50000)";
+        scenario.run_database_statement(PARIS, fill);
+        scenario.wait_for_sql(ROME, "exists (table big)");
+        // Paris receives these 3.3 MB twice: on the old timeline, and then on the new one.
+        let quota = "nft 'add table ip q; add chain ip q in { type filter hook input priority 0; };\
+                     add rule ip q in tcp sport 5432 quota over 5000 kbytes drop'";
+        scenario.run_shell(PARIS, quota).unwrap();
+        scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
+        scenario.wait_until(PARIS, "the new timeline's segment has only its beginning", || {
+            let compare = "cd $DATA/pg_wal; new=$(echo 000000030*); old=00000002${new#00000003}
+                cmp -n 8192 $old $new && ! cmp -n 3000000 $old $new";
+            scenario.run_shell(PARIS, compare).ok()
+        });
+        if is_rebooted {
+            scenario.cluster.power_off(PARIS);
+            scenario.power_on(PARIS).unwrap();
+        }
+        scenario.cluster.power_off(ROME);
+        scenario.wait_for_acked_writes(PARIS);
+        assert_eq!(scenario.run_database_statement(PARIS, "select count(*) from big"), "50000\n");
+        scenario.run_shell(PARIS, "! grep PANIC $DATA.log").unwrap();
+    }
 }

@@ -45,6 +45,9 @@ fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     let recycled =
         "cd $DATA/pg_wal; for n in 1 2 3; do truncate -s 16M 00000001000000010000000$n; done";
     scenario.run_shell(ROME, &format!("{recycled}; chown postgres 0*")).unwrap();
+    for site in [PARIS, ROME] {
+        scenario.run_shell(site, "install -m 444 $DATA/PG_VERSION $DATA/read-only").unwrap();
+    }
     // The switches must not have taken rome out of the synchronous set.
     scenario.cut_replication(5432).unwrap();
     scenario.run_database_statement(PARIS, "set synchronous_commit = local; create table own ()");
@@ -60,7 +63,10 @@ fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     let bytes = scenario.run_shell(ROME, "nft list table ip n | sed -n 's/.*bytes //p'").unwrap();
     assert!(bytes.trim().parse::<u64>().unwrap() < 4 * SEGMENT_BYTES, "{bytes}");
 
-    scenario.run_tierce_checked(ROME, "tickets move db --to paris");
+    // Rome crashes with a nearly full disk. It must not try a promotion, or paris would lag.
+    let crash = "mount -o remount,size=$(($(du -sm /run/volume | cut -f 1) + 4))m /run/volume &&
+        kill -QUIT $(head -n 1 $DATA/postmaster.pid)";
+    scenario.run_shell(ROME, crash).unwrap();
     scenario.wait_for_acked_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
 }

@@ -50,11 +50,15 @@ fn assert_failover_and_rejoin(store: &str) {
     scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.wait_for_acked_writes(PARIS);
 
-    // A pool fills the server. It must go on serving, and then move cleanly.
+    // A pool fills the server. It must go on serving, and move cleanly even if it refuses Tierce.
     let pid = scenario.run_shell(PARIS, "cat $DATA.pid").unwrap();
     scenario.run_script_action(PARIS, &["crowd"]).unwrap();
     scenario.wait_for_status_text(PARIS, "busy");
     scenario.wait_for_acked_writes(PARIS);
+    scenario.run_script_action(PARIS, &["lock_out"]).unwrap();
+    scenario.wait_until(PARIS, "the observer is refused", || {
+        (scenario.cluster.status(PARIS)?.tickets[0].copies[PARIS].detail == "busy").then_some(())
+    });
     println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
     assert_eq!(scenario.run_shell(PARIS, "cat $DATA.pid").unwrap(), pid);
     scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
@@ -117,6 +121,38 @@ fn redis_fails_over_and_rejoins_automatically() {
 #[test]
 fn valkey_fails_over_and_rejoins_automatically() {
     assert_failover_and_rejoin("valkey");
+}
+
+#[test]
+#[ignore = "half a minute"]
+fn unobservable_primary_is_replaced_only_if_it_admits_nobody() {
+    let settings = "max-loss = \"about 1MiB\"\nrejoin = \"reseed\"\nstuck-timeout = \"5s\"";
+    let Some(scenario) = ReplicationScenario::start("redis", settings) else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+
+    let password = scenario.data_dir(PARIS).with_extension("password");
+    fs::write(&password, "other").unwrap();
+    scenario.run_database_statement(PARIS, "client kill type normal");
+    scenario.wait_for_status_text(ROME, "cannot be observed");
+    std::thread::sleep(Duration::from_secs(8));
+    assert_eq!(scenario.run_database_statement(PARIS, "set served 1"), "OK\n");
+
+    scenario.run_database_statement(PARIS, "config set port 0");
+    fs::write(&password, "sesame").unwrap();
+    scenario.wait_for_acked_writes(ROME);
+    assert_eq!(scenario.run_database_statement(ROME, "get served"), "1\n");
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
+
+    // At the end of a lease, a full server is demoted, not killed, even if it refuses Tierce.
+    let pid = scenario.run_shell(ROME, "cat $DATA.pid").unwrap();
+    scenario.run_script_action(ROME, &["crowd"]).unwrap();
+    scenario.run_script_action(ROME, &["lock_out"]).unwrap();
+    scenario.cluster.net().isolate(ROME);
+    scenario.wait_until(PARIS, "paris serves", || {
+        (scenario.run_database_statement(PARIS, "set served 2") == "OK\n").then_some(())
+    });
+    assert!(scenario.run_database_statement(ROME, "set late 1").contains("READONLY"));
+    assert_eq!(scenario.run_shell(ROME, "cat $DATA.pid").unwrap(), pid);
 }
 
 #[test]
@@ -201,7 +237,6 @@ fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
     let output = scenario.run_tierce_checked(ROME, "tickets reseed db");
     assert!(scenario.list_keys_in_saved_snapshot(ROME, &output).contains("foreign"));
     assert_eq!(scenario.run_database_statement(ROME, "exists foreign"), "0\n");
-    scenario.run_tierce_checked(ROME, "tickets resume db");
 
     // FLUSHALL must not erase the database's identity or timeline, so the copies stay healthy.
     // After replication is cut, the standby must be reported as lagging.

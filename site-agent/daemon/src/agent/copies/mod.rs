@@ -19,7 +19,7 @@ use std::time::Instant;
 
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::data::{CopyReport, CopyRole, DataOp, MaxLoss, ProgressStamp};
-use tierce_ticket::ids::CopyName;
+use tierce_ticket::ids::{CopyName, TicketId};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::Registry;
 use tokio::time::sleep;
@@ -32,7 +32,10 @@ use super::start_failure::try_hand_over;
 use crate::backend::AgentRole;
 use crate::data::driver::CopyTasks;
 use crate::handover::HandoverCause;
-use crate::limits::{COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, NODE_HEARTBEAT_TIMEOUT};
+use crate::limits::{
+    COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, NODE_HEARTBEAT_TIMEOUT,
+    STUCK_PRIMARY_SITE_GRACE,
+};
 use crate::shared::AgentContext;
 
 /// Writes the configured data settings to the ledger, and either starts the copy tasks (on a single
@@ -41,6 +44,7 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
     // The log index at which the ledger matched the configuration. It lets most iterations skip the
     // comparison.
     let mut synced_index = None;
+    let mut stuck_since = BTreeMap::new();
     let (mut config, started_at) = (shared.config(), Instant::now());
     loop {
         if !Arc::ptr_eq(&config, &shared.config()) {
@@ -68,7 +72,7 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
             .await;
         }
         if !configured.is_empty() {
-            hand_over_stuck_primaries(&shared).await;
+            hand_over_stuck_primaries(&shared, &mut stuck_since).await;
         }
         let read = shared.member.inspect(move |member, _| {
             let applied = member.registry()?.last_applied();
@@ -97,19 +101,33 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
 }
 
 /// Moves each ticket whose primary is stuck at this site, if another copy may take over (O2).
-async fn hand_over_stuck_primaries(shared: &Arc<AgentContext>) {
+/// The site's other nodes come first.
+async fn hand_over_stuck_primaries(
+    shared: &Arc<AgentContext>,
+    stuck_since: &mut BTreeMap<TicketId, Instant>,
+) {
     let read = shared.member.inspect(|member, _| {
         let stuck = member.registry()?.tickets().filter_map(|ticket| {
             let grant = ticket.holder().filter(|grant| *grant.site == member.settings().name)?;
             let data = ticket.data.as_ref().filter(|data| data.primary_stuck)?;
             let primary = &data.latest_fork()?.copy;
-            (primary.is_at_site(grant.site) && !data.is_paused(primary))
-                .then_some((ticket.id, grant.term))
+            let has_sibling = data.copies.keys().any(|copy| data.can_replace_stuck_primary(copy));
+            (primary.is_at_site(grant.site) && !data.is_paused(primary)).then_some((
+                ticket.id,
+                grant.term,
+                has_sibling,
+            ))
         });
         Some(stuck.collect::<Vec<_>>())
     });
-    for (ticket, term) in read.await.flatten().unwrap_or_default() {
-        let reason = "its storage finishes no writes".to_owned();
+    let stuck = read.await.flatten().unwrap_or_default();
+    stuck_since.retain(|id, _| stuck.iter().any(|(ticket, ..)| ticket == id));
+    for (ticket, term, has_sibling) in stuck {
+        let since = stuck_since.entry(ticket).or_insert_with(Instant::now);
+        if has_sibling && since.elapsed() < STUCK_PRIMARY_SITE_GRACE {
+            continue;
+        }
+        let reason = "its storage or its server finishes no writes".to_owned();
         try_hand_over(shared.clone(), ticket, term, HandoverCause::StoreStuck, reason, None).await;
     }
 }

@@ -227,6 +227,8 @@ impl NodeCopyHost {
                 (_, Some(PromotionRank::Behind)) => "50",
                 (_, Some(PromotionRank::Newest)) => "100",
                 (_, Some(PromotionRank::Primary)) => "1000",
+                // This outweighs the stickiness. If the node cannot take over, the primary stays.
+                (_, Some(PromotionRank::Successor)) => "250000",
                 // The data store's own cluster has elected this copy. The score outweighs the
                 // resource stickiness, so that the primary resource follows the election.
                 (_, Some(PromotionRank::Elected)) => "500000",

@@ -8,7 +8,7 @@ use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::data::{
-    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy,
+    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy, StoreHealth,
 };
 use tierce_ticket::ids::{CopyName, MemberName, TicketName};
 use tierce_ticket::registry::{ActiveGrant, Ownership};
@@ -24,6 +24,7 @@ use crate::format::saturating_millis;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT,
     MIN_HEALTH_PUBLISH_INTERVAL, MOVE_PREPARATION_TIMEOUT, PROGRESS_MESSAGE_INTERVAL,
+    SUCCESSOR_CATCH_UP_TIMEOUT,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -188,7 +189,8 @@ impl RequestContext<'_> {
     }
 
     /// Has the primary prepare a move to `to` (O5), for at most half of the client's wait. Does
-    /// nothing if the move would be refused.
+    /// nothing if the move would be refused. Fails if `to` lags by more than the time for which the
+    /// move would stop the writes before it is cancelled (D4).
     pub(super) async fn prepare_move(
         &self,
         name: &TicketName,
@@ -215,6 +217,12 @@ impl RequestContext<'_> {
         if Instant::now() >= deadline || is_preparing().await.is_none() {
             return Ok(());
         }
+        let read_data = async || {
+            let mut facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
+            facts.remove(name.as_str()).map(|facts| facts.data)
+        };
+        let (prepared_since, initial_offset) =
+            (Instant::now(), read_data().await.map(|data| data.max_offset));
         let op = Box::new(DataOp::PrepareMove { to: to.clone() });
         self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str())).await?;
         let mut progress_due = Instant::now() + PROGRESS_MESSAGE_INTERVAL;
@@ -226,7 +234,36 @@ impl RequestContext<'_> {
             }
             sleep(COPY_FAST_POLL_INTERVAL / 4).await;
         }
+        if prepared_since.elapsed() >= SUCCESSOR_CATCH_UP_TIMEOUT
+            && let Some(data) = read_data().await
+            && data
+                .copies_at_sites([to])
+                .iter()
+                .all(|copy| data.reported_offset(copy) < initial_offset)
+        {
+            let message = format!("the copy at {to} does not catch up with the primary");
+            let next = remedy!("look for a long statement or a lock at {to}, and try again");
+            return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
+        }
         Ok(())
+    }
+
+    /// A move can end while the old primary still starts, and a move back would be refused then.
+    pub(super) async fn wait_for_former_primary(&self, name: &TicketName, wait_ms: u64) {
+        let read_report = async || {
+            let facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
+            let data = &facts.get(name.as_str())?.data;
+            let report = &data.copies.get(&data.forks.iter().nth_back(1)?.copy)?.report;
+            (!report.streaming && report.driver_error.is_none()).then(|| report.clone())
+        };
+        let deadline = (self.started_at + Duration::from_millis(wait_ms / 2))
+            .min(Instant::now() + SUCCESSOR_CATCH_UP_TIMEOUT);
+        let is_starting = read_report().await.is_some_and(|report| {
+            report.role == CopyRole::Starting || report.health == StoreHealth::Down
+        });
+        while is_starting && Instant::now() < deadline && read_report().await.is_some() {
+            sleep(COPY_FAST_POLL_INTERVAL).await;
+        }
     }
 
     /// Responds once the state hashes differ from `known_hashes`, or after one poll interval. The

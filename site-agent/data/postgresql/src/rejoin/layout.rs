@@ -109,13 +109,18 @@ pub fn layout_problems(directory: &Path) -> Vec<String> {
         Err(error) => return vec![error.to_string()],
     };
     let problems = volumes.iter().filter_map(|volume| {
-        let lost = volume.path.join(LOST_AND_FOUND);
-        let is_unreadable = lost.exists() && fs::read_dir(&lost).is_err();
         nesting_problem(volume, directory).or_else(|| {
-            is_unreadable.then(|| format!("pg_rewind cannot read {}; remove it", lost.display()))
+            // Stray files are at the top, and a walk through all tables would be slow.
+            let entries = list_entries(&volume.path).ok()?.into_iter();
+            let entry = entries.filter(|entry| is_denied(entry, AccessFlags::R_OK)).min()?;
+            Some(format!("a rewind or a seed cannot read {}; move it elsewhere", entry.display()))
         })
     });
     problems.collect()
+}
+
+pub(super) fn is_denied(path: &Path, mode: AccessFlags) -> bool {
+    access(path, mode) == Err(nix::errno::Errno::EACCES)
 }
 
 pub(super) fn nesting_problem(volume: &Volume, directory: &Path) -> Option<String> {

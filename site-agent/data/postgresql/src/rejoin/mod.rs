@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{run, sibling};
 use tierce_driver_api::{Context as _, Result, async_trait};
 use tierce_sys::fs::sync_dir;
@@ -28,8 +28,8 @@ use crate::server::LocalServer;
 #[async_trait(?Send)]
 pub trait Supervisor {
     /// Stops the server so that it stays down, and returns where its data is now. The shutdown is
-    /// clean unless it needs much of `patience`.
-    async fn halt(&self, patience: Duration) -> Result<LocalServer>;
+    /// clean unless it needs much of `timeout`.
+    async fn halt(&self, timeout: Duration) -> Result<LocalServer>;
 
     /// Adapts a new base backup, before it replaces the old copy.
     async fn prepare_copy(&self, _directory: &Path) -> Result<()> {
@@ -49,7 +49,7 @@ fn unfinished_marker(home: &Path) -> PathBuf {
 
 async fn mark_unfinished(server: &LocalServer, content: &[u8]) -> Result<()> {
     let marker = unfinished_marker(&server.home);
-    server.host.change_file(FileChange::CreateFile(marker.clone(), 0o600)).await?;
+    server.helper.change_file(FileChange::CreateFile(marker.clone(), 0o600)).await?;
     let mut file = File::options().write(true).open(&marker)?;
     file.write_all(content)?;
     file.sync_all()?;
@@ -58,7 +58,7 @@ async fn mark_unfinished(server: &LocalServer, content: &[u8]) -> Result<()> {
 
 async fn mark_finished(server: &LocalServer) -> Result<()> {
     let marker = unfinished_marker(&server.home);
-    server.host.change_file(FileChange::Remove(marker.clone())).await?;
+    server.helper.change_file(FileChange::Remove(marker.clone())).await?;
     Ok(sync_dir(&marker.with_file_name("."))?)
 }
 

@@ -7,28 +7,35 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tierce_driver_api::host::FileChange;
+use nix::unistd::AccessFlags;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{first_error, run};
 use tierce_driver_api::{Context as _, Error, Result, SavedData, anyhow, ensure};
+use tierce_sys::fs::AtomicWrite;
 use tierce_sys::process::ProgramRunner;
 use tokio::net::UnixListener;
 use tokio::time::{Instant, sleep};
 
+use super::layout::is_denied;
 use super::source::{MAX_VALUE_BYTES, SourceSession};
 use super::{
     Supervisor, copy_config_files, copy_entries, file_name, finish_as_standby, list_entries,
     mark_finished, mark_unfinished, relay, sync_file_system,
 };
 use crate::lsn::Lsn;
-use crate::peer::{Login, Peer};
+use crate::remote::{Login, RemoteServer};
 use crate::server::LocalServer;
 use crate::session::parse_column;
 
 /// `pg_rewind` needs a clean shutdown.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_mins(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(20);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(10);
 /// Stays below the usual limit of open files. Any further segments come from the source.
 const MAX_RETAINED_SEGMENTS: usize = 800;
+
+/// `pg_rewind` would meet an unreadable file only after it has changed this copy.
+const READ_SOURCE_FILES: &str = "select count(pg_read_binary_file(name, 0, 1, true))
+    from pg_ls_dir('.', true, false) name, pg_stat_file(name, true) where not isdir and size > 0";
 
 /// The size of a WAL file in bytes, which is a power of two.
 #[derive(Clone, Copy)]
@@ -91,11 +98,12 @@ struct RewindFailure {
 /// a later failure, the copy is unfinished.
 pub async fn rewind(
     server: &LocalServer,
-    peer: &Peer,
+    remote: &RemoteServer,
     supervisor: &impl Supervisor,
     shared_offset: u64,
 ) -> Result<SavedData> {
-    await_source_checkpoint(server, peer).await?;
+    await_source_checkpoint(server, remote).await?;
+    remote.query(server, READ_SOURCE_FILES).await.context("cannot read the primary's files")?;
     let sql = "select pg_last_wal_replay_lsn() - '0/0', (pg_control_init()).bytes_per_wal_segment,
         current_setting('config_file')";
     let row = server.connect().await?.row(sql).await?;
@@ -106,9 +114,9 @@ pub async fn rewind(
     let saved = server.beside(&format!("saved-{timeline}-{end}"));
     save_log(server, &saved, size, shared_offset..end).await?;
     let transactions = count_commits(server, &saved, timeline, shared_offset..end).await;
-    let (source_timeline, flushed) = flush_source(server, peer).await?;
+    let (source_timeline, flushed) = flush_source(server, remote).await?;
 
-    let server = &supervisor.halt(SHUTDOWN_PATIENCE).await?;
+    let server = &supervisor.halt(SHUTDOWN_TIMEOUT).await?;
     let lacks_checkpoint = server.control_data().await?.timeline != timeline;
     let wanted = size.round_down(shared_offset)..flushed;
     // `pg_rewind` deletes the files that the source does not list, but an open file stays readable.
@@ -118,12 +126,13 @@ pub async fn rewind(
         .filter_map(|(start, path)| Some((start, File::open(&path).ok()?, path)))
         .collect();
     let mut filter = SegmentFilter { size, wanted, omitted: Vec::new() };
-    let mut source = SourceSession::open(server, peer)?;
+    make_files_writable(&server.directory)?;
+    let mut source = SourceSession::open(server, remote)?;
     mark_unfinished(server, saved.as_os_str().as_bytes()).await?;
     if lacks_checkpoint {
         write_checkpoint(server, &config_file).await?;
     }
-    if let Some(failure) = run_pg_rewind(server, peer, &mut source, &mut filter).await? {
+    if let Some(failure) = run_pg_rewind(server, remote, &mut source, &mut filter).await? {
         if !failure.has_changed_files && !lacks_checkpoint {
             mark_finished(server).await?;
         }
@@ -133,7 +142,7 @@ pub async fn rewind(
 
     // The copy is consistent only with the log that the primary has written meanwhile. Until then
     // it has no position, so the agent could not help it if that log did not arrive.
-    let (last_timeline, last) = flush_source(server, peer).await?;
+    let (last_timeline, last) = flush_source(server, remote).await?;
     ensure!(last_timeline == source_timeline, "the primary has changed during the rewind");
     for start in (size.round_down(flushed)..last).step_by(size.0 as usize) {
         let name = Lsn(start).segment_file(source_timeline, size.0);
@@ -145,14 +154,28 @@ pub async fn rewind(
     Ok(SavedData { path: Some(saved), transactions })
 }
 
+/// `pg_rewind` fails halfway at a read-only file, such as a key. Root may own it, so a private copy
+/// takes its place.
+fn make_files_writable(directory: &Path) -> Result<()> {
+    for file in list_entries(directory)? {
+        if !file.is_symlink()
+            && is_denied(&file, AccessFlags::W_OK)
+            && let Ok(content) = fs::read(&file)
+        {
+            AtomicWrite::durable().write(&file, content)?;
+        }
+    }
+    Ok(())
+}
+
 /// `pg_rewind` learns the primary's timeline from its last checkpoint. The role may lack the right
 /// to ask for one, but a promotion also begins one.
-async fn await_source_checkpoint(server: &LocalServer, peer: &Peer) -> Result<()> {
-    let Err(refusal) = peer.query(server, "checkpoint").await else { return Ok(()) };
+async fn await_source_checkpoint(server: &LocalServer, remote: &RemoteServer) -> Result<()> {
+    let Err(refusal) = remote.query(server, "checkpoint").await else { return Ok(()) };
     let sql = "select timeline_id = ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))
         ::bit(32)::int from pg_control_checkpoint()";
     let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
-    while peer.query(server, sql).await? != "t" {
+    while remote.query(server, sql).await? != "t" {
         ensure!(Instant::now() < deadline, "the primary makes no checkpoint: {refusal}");
         sleep(Duration::from_millis(500)).await;
     }
@@ -161,12 +184,12 @@ async fn await_source_checkpoint(server: &LocalServer, peer: &Peer) -> Result<()
 
 /// Returns the primary's timeline, and an offset up to which its log is on disk. The commit puts
 /// that offset beyond every record so far, even if the primary is idle.
-async fn flush_source(server: &LocalServer, peer: &Peer) -> Result<(u32, u64)> {
+async fn flush_source(server: &LocalServer, remote: &RemoteServer) -> Result<(u32, u64)> {
     let sql = "set synchronous_commit = local;
         do $$ begin perform pg_logical_emit_message(true, 'tierce', ''); end $$;
         select ('x' || left(pg_walfile_name(lsn), 8))::bit(32)::int8, lsn - '0/0'
         from pg_current_wal_flush_lsn() lsn";
-    let output = peer.query(server, sql).await?;
+    let output = remote.query(server, sql).await?;
     let row: Vec<_> = output.split('|').collect();
     Ok((parse_column(&row, 0)?, parse_column(&row, 1)?))
 }
@@ -183,9 +206,9 @@ async fn save_log(
     starts.dedup();
     let is_complete = range.step_by(size.0 as usize).eq(starts);
     ensure!(is_complete, "the log since the fork is gone, so it must be reseeded");
-    server.host.change_file(FileChange::CreateDir(folder.to_owned(), 0o700)).await?;
+    server.helper.change_file(FileChange::CreateDir(folder.to_owned(), 0o700)).await?;
     if let Err(error) = copy_entries(&files, folder, "--reflink=auto").await {
-        let _ = server.host.change_file(FileChange::Remove(folder.to_owned())).await;
+        let _ = server.helper.change_file(FileChange::Remove(folder.to_owned())).await;
         let folder = folder.display();
         return Err(error.context(format!("there is no room to save its own writes in {folder}")));
     }
@@ -221,7 +244,7 @@ async fn write_checkpoint(server: &LocalServer, config_file: &Path) -> Result<()
 
 async fn run_pg_rewind(
     server: &LocalServer,
-    peer: &Peer,
+    remote: &RemoteServer,
     source: &mut SourceSession,
     filter: &mut SegmentFilter,
 ) -> Result<Option<RewindFailure>> {
@@ -237,7 +260,7 @@ async fn run_pg_rewind(
         (Some(folder), Some(_)) => {
             (server.command("pg_rewind"), format!("host='{}' port=1", folder.path().display()))
         }
-        _ => (peer.command(server, Login::Rewind, "pg_rewind"), peer.conninfo.clone()),
+        _ => (remote.command(server, Login::Rewind, "pg_rewind"), remote.conninfo.clone()),
     };
     command.args(["--no-sync", "--progress", "-D"]).arg(&server.directory);
     command.arg(format!("--source-server={conninfo} dbname=postgres"));
@@ -279,8 +302,8 @@ async fn restore_shared_log(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         label => label?,
     };
-    let redo = label.strip_prefix("START WAL LOCATION: ").and_then(|rest| rest.split(' ').next());
-    let redo: Lsn = redo.context("pg_rewind has written an invalid backup_label")?.parse()?;
+    let redo =
+        parse_backup_start(&label).context("pg_rewind has written an invalid backup_label")?;
     let (size, wal_dir) = (filter.size, server.directory.join("pg_wal"));
     let first = size.round_down(redo.0);
     for (start, mut file, path) in retained {
@@ -298,6 +321,10 @@ async fn restore_shared_log(
         fs::write(wal_dir.join(format!("archive_status/{}.done", file_name(&path))), "")?;
     }
     Ok(())
+}
+
+fn parse_backup_start(label: &str) -> Option<Lsn> {
+    label.strip_prefix("START WAL LOCATION: ")?.split(' ').next()?.parse().ok()
 }
 
 fn open_segment(path: &Path, size: SegmentSize) -> Result<File> {
@@ -359,6 +386,7 @@ mod tests {
         bolero::check!().for_each(|bytes: &[u8]| {
             for input in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
                 let (mut filter, path) = (new_filter(), String::from_utf8_lossy(&input));
+                parse_backup_start(&format!("START WAL LOCATION: {path}"));
                 assert!(filter.admit(&path) || path.starts_with("pg_wal/"));
                 assert!(filter.omitted.iter().all(|(_, name)| !name.contains(['/', '.'])));
             }

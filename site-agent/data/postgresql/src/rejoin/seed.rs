@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
-use tierce_driver_api::host::FileChange;
+use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{run, sibling, timestamp};
 use tierce_driver_api::{Context as _, Result, SavedData, bail, ensure};
 use tierce_sys::fs::{rename_durably, replace_symlink};
@@ -21,10 +21,10 @@ use super::{
     Supervisor, copy_config_files, file_name, finish_as_standby, is_config_file, is_unfinished,
     list_entries, mark_finished, mark_unfinished, sync_file_system, unfinished_marker,
 };
-use crate::peer::{Login, Peer};
+use crate::remote::{Login, RemoteServer};
 use crate::server::{LocalServer, available_bytes};
 
-const SHUTDOWN_PATIENCE: Duration = Duration::from_mins(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(1);
 
 const SOURCE_LAYOUT_SQL: &str = "select json_build_object(
     'version', current_setting('server_version_num')::int / 10000,
@@ -59,7 +59,7 @@ impl Drop for StagedVolume {
     }
 }
 
-/// Replaces the copy by that of `peer`, and leaves a stopped standby.
+/// Replaces the copy by that of `remote`, and leaves a stopped standby.
 ///
 /// # Errors
 ///
@@ -67,15 +67,15 @@ impl Drop for StagedVolume {
 /// later failure, the copy is unfinished.
 pub async fn seed(
     server: &LocalServer,
-    peer: &Peer,
+    remote: &RemoteServer,
     supervisor: &impl Supervisor,
 ) -> Result<SavedData> {
-    let staged = download(server, peer).await?;
+    let staged = download(server, remote).await?;
     let new_data = &staged[0].path;
     supervisor.prepare_copy(new_data).await?;
     fs::write(new_data.join("standby.signal"), "")?;
 
-    let server = &supervisor.halt(SHUTDOWN_PATIENCE).await?;
+    let server = &supervisor.halt(SHUTDOWN_TIMEOUT).await?;
     let rewind_folder = fs::read_to_string(unfinished_marker(&server.home)).map(PathBuf::from);
     let own_config = rewind_folder.ok().filter(|folder| folder.is_dir());
     copy_config_files(own_config.as_ref().unwrap_or(&server.directory), new_data).await?;
@@ -88,9 +88,10 @@ pub async fn seed(
 }
 
 /// Returns the new copy with its data directory first. All refusals come before the transfer.
-async fn download(server: &LocalServer, peer: &Peer) -> Result<Vec<StagedVolume>> {
-    let source: SourceLayout = serde_json::from_str(&peer.query(server, SOURCE_LAYOUT_SQL).await?)
-        .context("the primary has sent an invalid list of tablespaces")?;
+async fn download(server: &LocalServer, remote: &RemoteServer) -> Result<Vec<StagedVolume>> {
+    let source: SourceLayout =
+        serde_json::from_str(&remote.query(server, SOURCE_LAYOUT_SQL).await?)
+            .context("the primary has sent an invalid list of tablespaces")?;
     let old = list_volumes(&server.directory)?;
     let find_old = |kind| old.iter().find(|volume| volume.kind == kind).cloned();
     let refuse_nesting = |volume: &Volume| match nesting_problem(volume, &server.directory) {
@@ -101,8 +102,8 @@ async fn download(server: &LocalServer, peer: &Peer) -> Result<Vec<StagedVolume>
     ensure_room_to_save(server, &old)?;
 
     let data = StagedVolume::new(Volume { kind: VolumeKind::Data, path: server.home.clone() })?;
-    let mut backup = peer.command(server, Login::Replication, "pg_basebackup");
-    backup.args(["-w", "--checkpoint=fast", "--no-sync", "-d", &peer.conninfo]);
+    let mut backup = remote.command(server, Login::Replication, "pg_basebackup");
+    backup.args(["-w", "--checkpoint=fast", "--no-sync", "-d", &remote.conninfo]);
     backup.arg("-D").arg(&data.path);
     let mut staged = vec![data];
     if let Some(volume) = find_old(VolumeKind::Wal) {
@@ -178,7 +179,7 @@ async fn save_and_clear(server: &LocalServer) -> Result<Option<PathBuf>> {
     let mut folders = Vec::new();
     if let Err(error) = save(server, &volumes, version, &mut folders).await {
         for folder in folders {
-            server.host.change_file(FileChange::Remove(folder)).await?;
+            server.helper.change_file(FileChange::Remove(folder)).await?;
         }
         if !was_unfinished {
             mark_finished(server).await?;
@@ -215,7 +216,7 @@ async fn save(
             Some(link) => sibling(&saved_data, file_name(&link)),
         };
         ensure!(!folder.exists(), "{} exists already", folder.display());
-        server.host.change_file(FileChange::CreateDir(folder.clone(), 0o700)).await?;
+        server.helper.change_file(FileChange::CreateDir(folder.clone(), 0o700)).await?;
         folders.push(folder.clone());
         link_or_copy(&volume.content(version)?, &folder)?;
         if let Some(link) = volume.link() {
@@ -244,7 +245,7 @@ fn link_or_copy(entries: &[PathBuf], folder: &Path) -> Result<()> {
 
 async fn install(server: &LocalServer, staged: &[StagedVolume]) -> Result<()> {
     let new_data = &staged[0].path;
-    server.host.change_file(FileChange::CreateDir(server.directory.clone(), 0o700)).await?;
+    server.helper.change_file(FileChange::CreateDir(server.directory.clone(), 0o700)).await?;
     fs::set_permissions(&server.directory, new_data.metadata()?.permissions())?;
     for StagedVolume { target, .. } in staged {
         if let Some(link) = target.link() {

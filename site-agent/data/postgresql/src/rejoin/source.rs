@@ -7,9 +7,8 @@ use tierce_driver_api::{Context as _, Error, Result, anyhow, ensure};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use crate::peer::{Login, Peer};
+use crate::remote::{Login, RemoteServer};
 use crate::server::LocalServer;
-use crate::session::SESSION_OPTIONS;
 
 const COPY_HEADER: &[u8; 19] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const MAX_COLUMNS: i16 = 4;
@@ -27,11 +26,10 @@ pub(super) struct SourceSession {
 
 impl SourceSession {
     #[expect(clippy::disallowed_methods, reason = "it converses with the program")]
-    pub(super) fn open(server: &LocalServer, peer: &Peer) -> Result<Self> {
-        let mut command = Command::from(peer.command(server, Login::Rewind, "psql"));
-        let options = format!("{SESSION_OPTIONS} -c client_min_messages=error");
+    pub(super) fn open(server: &LocalServer, remote: &RemoteServer) -> Result<Self> {
+        let mut command = Command::from(remote.command(server, Login::Rewind, "psql"));
         command.args(["-AtXqw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse"]);
-        command.arg(format!("{} dbname=postgres options='{options}'", peer.conninfo));
+        command.arg(remote.session_conninfo(server));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut psql = command.kill_on_drop(true).spawn().context("cannot run psql")?;
         let (input, output) = psql.stdin.take().zip(psql.stdout.take()).context("no pipes")?;

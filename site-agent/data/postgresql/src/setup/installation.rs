@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use tierce_driver_api::setup::SetupPlan;
 use tierce_driver_api::tools::{run, sibling, timestamp, write_file};
-use tierce_driver_api::{Driver as _, Host, StoreSpec};
+use tierce_driver_api::{Driver as _, HelperClient, StoreSpec};
 
 use crate::server::LocalServer;
 use crate::{Postgresql, rejoin};
@@ -91,9 +91,9 @@ impl Installation {
             is_trial: false,
         };
         spec.params.insert("directory".to_owned(), directory.display().to_string());
-        // No privileged helper runs, so any request to this host fails.
-        let host = Host::new(UnixStream::pair()?.0);
-        Ok(Self { server: LocalServer::new(&spec, host)?, config_file, spec })
+        // No privileged helper runs, so any request to it fails.
+        let helper = HelperClient::new(UnixStream::pair()?.0);
+        Ok(Self { server: LocalServer::new(&spec, helper)?, config_file, spec })
     }
 
     /// Fails with what `tierce config check` would refuse later.
@@ -102,7 +102,7 @@ impl Installation {
         for copy in other_copies {
             spec.addresses.insert(copy.parse()?, String::new());
         }
-        let problems = Postgresql::new(spec, self.server.host.clone())?.find_problems().await?;
+        let problems = Postgresql::new(spec, self.server.helper.clone())?.find_problems().await?;
         ensure!(problems.is_empty(), "{}", problems.join("; "));
         Ok(())
     }

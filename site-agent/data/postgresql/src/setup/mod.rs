@@ -86,10 +86,11 @@ async fn plan_access(local: &Installation, request: &SetupRequest) -> Result<Vec
 async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<String> {
     let session = local.server.connect().await.context("the server must run; start it")?;
     ensure!(
-        session.holds("not pg_is_in_recovery()").await?,
+        session.query_bool("not pg_is_in_recovery()").await?,
         "this server is a standby; begin on the primary's machine"
     );
-    let exists = session.holds("exists (select from pg_roles where rolname = 'tierce')").await?;
+    let exists =
+        session.query_bool("exists (select from pg_roles where rolname = 'tierce')").await?;
     let verb = if exists { "alter" } else { "create" };
     // A rewind needs a checkpoint, which only a superuser may request before version 15.
     let (kind, grant) = match local.major_version()? {

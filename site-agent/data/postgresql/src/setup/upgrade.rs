@@ -15,6 +15,7 @@ use super::installation::{
     Change, Installation, is_running, plan_file, read_or_empty, require_unused, stop_server,
 };
 use crate::control::LockFile;
+use crate::server::MISSING_HBA_FILE;
 
 /// Plans the upgrade, and carries it out if the request says so. Both servers are then stopped.
 ///
@@ -29,6 +30,10 @@ pub async fn upgrade(request: &UpgradeRequest) -> Result<SetupPlan> {
         old.server.directory.canonicalize()? != new.server.directory.canonicalize()?
             && old.config_file != new.config_file,
         "the new server needs a directory and a configuration of its own"
+    );
+    ensure!(
+        !request.is_source || new.setting("hba_file").await? != MISSING_HBA_FILE,
+        "an earlier conversion has not finished; create the new server afresh"
     );
     let mut changes = Vec::new();
     if request.is_source || new.has_separate_config() {
@@ -50,9 +55,9 @@ pub async fn upgrade(request: &UpgradeRequest) -> Result<SetupPlan> {
         stop_server(&old.server).await?;
         if request.is_source {
             let result = convert(&old, &new).await;
-            old.server.mark_standby().await?;
+            old.server.unblock_start().await?;
             result?;
-            new.server.mark_standby().await?;
+            new.server.unblock_start().await?;
         }
         for change in changes {
             change.apply().await?;
@@ -104,12 +109,17 @@ async fn plan_same_access(old: &Installation, new: &Installation) -> Result<Vec<
 
 /// `pg_upgrade` refuses a standby. Single-user mode ends the recovery without admitting a client.
 async fn convert(old: &Installation, new: &Installation) -> Result<()> {
-    crate::server::remove_file(&old.server.directory.join("standby.signal")).await?;
+    let mut upgrade = upgrade_command(old, new).await?;
+    for (age, installation) in [("old", old), ("new", new)] {
+        let rules = installation.setting("hba_file").await?;
+        upgrade.arg(format!("--{age}-options=-c hba_file='{rules}'"));
+        installation.server.block_start().await?;
+    }
     let mut command = old.server.command("postgres");
     command.args(["--single", "-D"]).arg(&old.server.directory);
     command.arg(format!("--config-file={}", old.config_file.display())).arg("template1");
     run(&mut command).await?;
-    run_pg_upgrade(&mut upgrade_command(old, new).await?).await
+    run_pg_upgrade(&mut upgrade).await
 }
 
 async fn upgrade_command(old: &Installation, new: &Installation) -> Result<Command> {

@@ -55,8 +55,7 @@ impl CopyTask {
     pub(super) async fn require_not_paused(&self) -> Result<(), CopyError> {
         let is_paused = self.read_copy_snapshot().await.is_some_and(|snapshot| {
             let data = &snapshot.facts.data;
-            data.is_paused(&self.local_copy)
-                && data.latest_fork().is_none_or(|fork| fork.copy != self.local_copy)
+            data.is_paused(&self.local_copy) && !data.was_promoted_last(&self.local_copy)
         });
         if is_paused { Err(CopyError::Paused) } else { Ok(()) }
     }

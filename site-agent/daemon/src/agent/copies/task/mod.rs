@@ -217,13 +217,14 @@ impl CopyTask {
             .filter(|snapshot| snapshot.phase != RunPhase::Stopping)?;
         self.prepare_move_if_requested(driver, &snapshot);
         self.manager.before_observation(&self.local_copy, &snapshot.facts.data);
+        self.report_final_position(driver, &snapshot).await;
         let (mut observation, mut failed) = self.observe_store(driver).await;
         self.update_poll_interval(&snapshot, &observation);
         let phase = self.read_copy_snapshot().await?.phase;
         self.host.stamp_primary(&self.ticket, driver, observation.role == CopyRole::Primary);
-        let is_managed = matches!(observation.role, CopyRole::Primary | CopyRole::Standby)
-            && !snapshot.facts.data.is_paused(&self.local_copy);
-        let settings_fault = self.settings.poll(driver, is_managed);
+        let is_running = matches!(observation.role, CopyRole::Primary | CopyRole::Standby);
+        let is_paused = snapshot.facts.data.is_paused(&self.local_copy);
+        let settings_fault = self.settings.poll(driver, is_running, is_paused);
         if let Some(problem) =
             self.reconcile_containment(driver, phase, observation.role).or(settings_fault)
             && !failed
@@ -347,6 +348,13 @@ impl CopyTask {
         self.max_poll_interval = interval
             .unwrap_or(COPY_POLL_INTERVAL)
             .clamp(COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL);
+        // No client can write until the successor has reported the final position.
+        if snapshot.facts.is_moving
+            && snapshot.facts.data.primary_demoted
+            && observation.upstream.is_some()
+        {
+            self.max_poll_interval = COPY_FAST_POLL_INTERVAL;
+        }
     }
 
     /// The returned flag is true if the driver failed or reported a problem.

@@ -1,4 +1,4 @@
-//! Does the slow part of a planned move while clients still write (O5).
+//! Keeps the slow parts of a planned move out of the time in which clients cannot write (O5).
 
 use tierce_ticket::data::{CopyStep, DataOp};
 use tierce_ticket::ids::MemberName;
@@ -9,8 +9,33 @@ use crate::data::driver::DataDriver;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MOVE_PREPARATION_TIMEOUT,
 };
+use crate::runner::RunPhase;
 
 impl CopyTask {
+    /// Lets the successor go ahead while the old primary starts again. If this fails, the started
+    /// standby reports the same position (D4).
+    pub(super) async fn report_final_position(
+        &mut self,
+        driver: &DataDriver,
+        snapshot: &CopySnapshot,
+    ) -> Option<()> {
+        let data = &snapshot.facts.data;
+        // A demotion can still add to the log after the shutdown, so it must have ended.
+        let is_due = snapshot.phase == RunPhase::Stopped
+            && snapshot.facts.is_moving
+            && data.was_promoted_last(&self.local_copy)
+            && !data.primary_demoted
+            && !data.primary_stuck
+            && data.copies.get(&self.local_copy)?.report.primary.is_some();
+        is_due.then_some(())?;
+        let observation = driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await?;
+        let snapshot = self.read_copy_snapshot().await?;
+        let report = self.query_manager(&snapshot, &observation, |manager, context| {
+            manager.standby_report_step(context)
+        })?;
+        self.execute_step(driver, &report).await.ok()
+    }
+
     /// The preparation runs beside the polls, because the primary must still drop a lost standby.
     pub(super) fn prepare_move_if_requested(
         &mut self,

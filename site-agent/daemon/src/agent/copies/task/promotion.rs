@@ -1,13 +1,13 @@
 //! Prepares a copy for its promotion, and gets the ledger's consent (D4, D5).
 
 use tierce_driver_protocol::{DetachOutcome, Response};
-use tierce_ticket::data::{CopyRole, CopyStep, PromotionRank, StoreObservation};
+use tierce_ticket::data::{CopyRole, CopyStep, PromotionRank, StoreHealth, StoreObservation};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::CopyTask;
-use crate::data::CopyError;
 use crate::data::driver::{DataDriver, PromotionPermit};
+use crate::data::{CopyError, DriverError};
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, LAST_WRITES_REPLICATION_TIMEOUT,
     LONG_DRIVER_ACTION_TIMEOUT, MAX_COPY_COMMIT_RETRIES, SUCCESSOR_CATCH_UP_TIMEOUT,
@@ -88,9 +88,16 @@ impl CopyTask {
             let had_other_leader =
                 matches!(detached, Ok(Response::Detach(DetachOutcome::NotElected)));
             let result = match (driver.poll_store(DRIVER_ACTION_TIMEOUT).await, detached) {
+                // The fork would empty the synchronous set, even if the promotion then fails.
+                (Ok(observation), _) if observation.health == StoreHealth::Stuck => {
+                    return Err(CopyError::CopyStuck);
+                }
                 (Ok(observation), _) if observation.role == CopyRole::Stopped => {
-                    self.execute_step(driver, &CopyStep::Start).await?;
-                    continue;
+                    match self.execute_step(driver, &CopyStep::Start).await {
+                        Ok(()) => continue,
+                        Err(error @ CopyError::Driver(DriverError::Timeout(..))) => Err(error),
+                        Err(error) => return Err(error),
+                    }
                 }
                 (Ok(observation), _) if observation.role == CopyRole::Starting => {
                     sleep(COPY_FAST_POLL_INTERVAL).await;
@@ -100,10 +107,14 @@ impl CopyTask {
                     return Err(CopyError::CopyEmpty);
                 }
                 (Ok(observation), _) if had_other_leader || observation.elected == Some(false) => {
-                    driver.elect_as_leader(LONG_DRIVER_ACTION_TIMEOUT).await?;
-                    self.set_promotion_rank(PromotionRank::Elected);
-                    sleep(COPY_FAST_POLL_INTERVAL).await;
-                    continue;
+                    match driver.elect_as_leader(LONG_DRIVER_ACTION_TIMEOUT).await {
+                        Ok(()) => {
+                            self.set_promotion_rank(PromotionRank::Elected);
+                            sleep(COPY_FAST_POLL_INTERVAL).await;
+                            continue;
+                        }
+                        Err(error) => Err(error.into()),
+                    }
                 }
                 // Timeline 0 means that the copy's history is unknown. A retry cannot change that
                 // and would only delay the failover, so try once.

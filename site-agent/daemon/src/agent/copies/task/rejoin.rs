@@ -10,6 +10,7 @@ use tierce_ticket::data::{
 use tokio::time::{Instant, sleep};
 
 use super::CopyTask;
+use super::settings::SettingsReconciler;
 use crate::data::CopyError;
 use crate::data::driver::DataDriver;
 use crate::limits::{
@@ -92,6 +93,8 @@ impl CopyTask {
             _ => "its old copy".to_owned(),
         };
         self.manager.driver_error = None;
+        // A rejoin ends the observer, and a pending repair would then go on in a new process.
+        self.settings = SettingsReconciler::default();
         self.report_role(driver, CopyRole::Seeding)
             .await
             .inspect_err(|error| self.back_off_rejoin(error))?;

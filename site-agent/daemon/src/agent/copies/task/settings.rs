@@ -19,8 +19,13 @@ pub(super) struct SettingsReconciler {
 impl SettingsReconciler {
     /// Starts a repair if one is due. Returns the error if the last two have failed: a single
     /// failure is normal when the server changes its role.
-    pub(super) fn poll(&mut self, driver: &DataDriver, is_wanted: bool) -> Option<String> {
-        if !is_wanted {
+    pub(super) fn poll(
+        &mut self,
+        driver: &DataDriver,
+        is_running: bool,
+        is_paused: bool,
+    ) -> Option<String> {
+        if !is_running {
             *self = Self::default();
             return None;
         }
@@ -32,7 +37,8 @@ impl SettingsReconciler {
         if is_due && self.pending.is_empty() {
             let driver = driver.clone();
             self.last_started_at = Some(Instant::now());
-            self.pending.spawn(async move { driver.reconcile(STORE_RECONCILE_TIMEOUT).await });
+            self.pending
+                .spawn(async move { driver.reconcile(is_paused, STORE_RECONCILE_TIMEOUT).await });
         }
         self.fault.clone()
     }

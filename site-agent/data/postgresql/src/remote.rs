@@ -9,8 +9,9 @@ use tierce_driver_api::tools::{first_error, run};
 use tierce_driver_api::{Context as _, Result, bail};
 use tierce_sys::process::ProgramRunner;
 
+use crate::conf_file::quote;
 use crate::server::LocalServer;
-use crate::session::{SESSION_OPTIONS, parse_column};
+use crate::session::{parse_column, session_options};
 
 /// Without these, a transfer from a primary that has lost its power would wait for hours.
 pub(crate) const NETWORK_TIMEOUTS: &str =
@@ -24,7 +25,7 @@ pub enum Login {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Peer {
+pub struct RemoteServer {
     pub conninfo: String,
     /// Variables such as `PGUSER`.
     pub replication_env: Vec<(String, String)>,
@@ -32,7 +33,7 @@ pub struct Peer {
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails with the first error of psql")]
-impl Peer {
+impl RemoteServer {
     /// `address` consists of libpq's `key=value` pairs.
     pub fn new(address: &str) -> Self {
         Self { conninfo: format!("{NETWORK_TIMEOUTS} {address}"), ..Self::default() }
@@ -48,6 +49,11 @@ impl Peer {
         command
     }
 
+    pub(crate) fn session_conninfo(&self, server: &LocalServer) -> String {
+        let options = quote(&format!("{} -c client_min_messages=error", session_options(server)));
+        format!("{} dbname=postgres options={options}", self.conninfo)
+    }
+
     /// Returns one line for each row, with `|` between the columns and no final line break.
     pub async fn query(&self, server: &LocalServer, sql: &str) -> Result<String> {
         Ok(String::from_utf8_lossy(&self.query_bytes(server, sql).await?).trim_end().to_owned())
@@ -57,7 +63,7 @@ impl Peer {
     pub async fn query_bytes(&self, server: &LocalServer, sql: &str) -> Result<Vec<u8>> {
         let mut psql = self.command(server, Login::Rewind, "psql");
         psql.args(["-AtXqw", "-v", "ON_ERROR_STOP=1"]);
-        psql.arg(format!("{} dbname=postgres options='{SESSION_OPTIONS}'", self.conninfo));
+        psql.arg(self.session_conninfo(server));
         let runner =
             ProgramRunner { stdin: sql.as_bytes(), ..ProgramRunner::foreground(Duration::MAX) };
         let output = runner.output(&mut psql).await.context("cannot run psql")?;

@@ -23,6 +23,11 @@ pub enum HelperRequest {
         directory: PathBuf,
         any: bool,
     },
+    /// Answers true if the server has a process, but no listening socket.
+    CheckListeners,
+    DisconnectClients {
+        max_count: usize,
+    },
     ReadSecret(PathBuf),
     ChangeFile(FileChange),
     /// Starts the unit, and answers false if the machine has no such unit.
@@ -85,9 +90,9 @@ impl FileChange {
 
 /// The connection to the root helper. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Host(Arc<Mutex<BufReader<UnixStream>>>);
+pub struct HelperClient(Arc<Mutex<BufReader<UnixStream>>>);
 
-impl Host {
+impl HelperClient {
     pub fn new(helper: UnixStream) -> Self {
         Self(Arc::new(Mutex::new(BufReader::new(helper))))
     }
@@ -124,6 +129,20 @@ impl Host {
     pub async fn is_running(&self, directory: &Path) -> Result<bool> {
         let request = HelperRequest::FindServer { directory: directory.into(), any: true };
         Ok(!self.call::<Vec<i32>>(request).await?.is_empty())
+    }
+
+    /// Returns true only if the server surely runs, and surely admits no client.
+    pub async fn runs_without_listener(&self) -> bool {
+        self.call(HelperRequest::CheckListeners).await.unwrap_or(false)
+    }
+
+    /// Ends the TCP connections that were the last to fill the server, without its cooperation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the helper may not trace the server.
+    pub async fn disconnect_clients(&self, max_count: usize) -> Result<()> {
+        self.call(HelperRequest::DisconnectClients { max_count }).await
     }
 
     /// Signals all processes of the server, as the store's user.

@@ -1,0 +1,43 @@
+//! Finds what a running server has, although it cannot work under Patroni.
+
+use tierce_driver_api::Result;
+use tierce_postgresql::session::{Session, quote_literal};
+use tierce_ticket::data::{StoreWarnings, WarningKind};
+
+/// Patroni always connects with the member's name, and a backup carries that name. So only its
+/// address tells a restored backup from the standby (O4).
+/// A group or a pattern counts, because it may include the user.
+const NETWORK_WIDE_LOGIN: &str = "select 'line ' || min(line_number) || ' of pg_hba.conf admits '
+        || :user || ' from a whole network, so a restored backup could acknowledge commits; '
+        || 'list only the address of each member'
+    from pg_hba_file_rules
+    where type <> 'local' and auth_method <> 'reject' and 'replication' = any(database)
+    and exists (select from unnest(user_name) name where name in ('all', :user) or name ~ '^[+/]')
+    and (address in ('all', 'samenet') or address like '.%'
+        or netmask !~ '^(255[.]?|ffff:?)+$' and address not like '127.%')";
+
+/// Patroni copies slots only between the members of one cluster.
+const LOGICAL_SLOT: &str = "select 'the logical slot ' || min(slot_name::text)
+        || ' cannot follow the ticket under Patroni; drop it, or use the driver postgresql'
+    from pg_replication_slots where slot_type = 'logical' and not temporary";
+
+const ARCHIVE_LIBRARY: &str = "select case when current_setting('archive_mode') = 'on'
+    and current_setting('archive_library', true) <> ''
+    then 'a former primary cannot run archive_library; set archive_mode = always' end";
+
+pub(crate) async fn find_problems(
+    session: &Session,
+    replication_user: &str,
+) -> Result<StoreWarnings> {
+    let login = NETWORK_WIDE_LOGIN.replace(":user", &quote_literal(replication_user));
+    let mut problems = StoreWarnings::new();
+    for (kind, sql) in [
+        (WarningKind::Other, login.as_str()),
+        (WarningKind::Slot, LOGICAL_SLOT),
+        (WarningKind::Archive, ARCHIVE_LIBRARY),
+    ] {
+        problems.insert(kind, session.value(sql).await?);
+    }
+    problems.retain(|_, text| !text.is_empty());
+    Ok(problems)
+}

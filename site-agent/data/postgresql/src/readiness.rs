@@ -1,0 +1,116 @@
+//! Finds the faults that a running server hides until its next change of role.
+//!
+//! Open sessions outlive a change of a password or of `pg_hba.conf`, so only a new login shows one.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use tierce_driver_api::Result;
+use tierce_driver_api::tools::blocking;
+use tierce_ticket::data::{StandbyName, WarningKind};
+use tierce_ticket::ids::CopyName;
+use tokio::time::timeout;
+
+use crate::observe::ServerStatus;
+use crate::reconcile::PEER_QUERY_TIMEOUT;
+use crate::remote::RemoteServer;
+use crate::session::{LoginRejected, Session};
+use crate::upstream::parse_conninfo;
+use crate::{Postgresql, rejoin};
+
+/// With such an error in a file, the server ignores each reload.
+const FIND_SETTINGS_ERROR: &str = "select min(sourcefile || ', line ' || sourceline)
+        || ' has an error, so the server can neither start nor change its role'
+    from pg_file_settings
+    where error is not null and (name is null or current_setting(name, true) is null)";
+/// Changes with each reload, and with each change or expiry of a role that may replicate.
+const ACCESS_FINGERPRINT: &str = "select pg_conf_load_time() || ' ' || sum(hashtext(account::text))
+        || ' ' || count(*) filter (where rolvaliduntil < now())
+    from pg_authid account where rolreplication";
+
+/// What the logins depend on. A login starts processes, so a good one is repeated only on a change.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LoginCheck {
+    passwords_modified_at: Option<SystemTime>,
+    fingerprint: String,
+    peers: BTreeSet<CopyName>,
+}
+
+impl Postgresql {
+    pub(crate) async fn report_readiness(
+        &self,
+        session: &Session,
+        status: &ServerStatus,
+    ) -> Result<()> {
+        let passwords = std::env::home_dir().unwrap_or_default().join(".pgpass");
+        let check = LoginCheck {
+            passwords_modified_at: passwords.metadata().and_then(|file| file.modified()).ok(),
+            fingerprint: session.value(ACCESS_FINGERPRINT).await?,
+            peers: connected_copies(status),
+        };
+        let is_checked = self.login_check.borrow().as_ref() == Some(&check);
+        let (mut local, mut remote) = (None, None);
+        if !is_checked {
+            local = self.find_local_login_error().await;
+            remote = self.find_remote_login_error(check.peers.iter()).await;
+            self.login_check.replace((local.is_none() && remote.is_none()).then_some(check));
+        }
+        let settings: String = session.value(FIND_SETTINGS_ERROR).await?;
+        let is_locked =
+            session.query_bool("current_setting('allow_alter_system', true) = 'off'").await?;
+        let obstacle = Some(settings)
+            .filter(|text| !text.is_empty())
+            .or(local)
+            .or_else(|| is_locked.then(|| crate::check::NEEDS_ALTER_SYSTEM.to_owned()));
+
+        let directory = self.server.directory.clone();
+        let layout = blocking(move || Ok(rejoin::layout_problems(&directory).pop())).await?;
+        self.set_warning(WarningKind::Promotion, obstacle);
+        self.set_warning(WarningKind::Other, remote.or(layout));
+        Ok(())
+    }
+
+    /// A server that is stopped or full has no such error.
+    pub(crate) async fn find_local_login_error(&self) -> Option<String> {
+        let error = self.server.connect().await.err()?;
+        let user = &self.server.user;
+        error
+            .is::<LoginRejected>()
+            .then(|| format!("{error:#}; pg_hba.conf needs: local all {user} peer"))
+    }
+
+    /// Ignores a copy that is down or unreachable, because status shows that already.
+    pub(crate) async fn find_remote_login_error(
+        &self,
+        copies: impl Iterator<Item = &CopyName>,
+    ) -> Option<String> {
+        for (copy, address) in copies.filter_map(|copy| self.spec.addresses.get_key_value(copy)) {
+            let remote = RemoteServer::new(address);
+            if let Ok(Err(error)) = timeout(PEER_QUERY_TIMEOUT, remote.identify(&self.server)).await
+                && let Some(reason) = parse_rejection(&error.to_string())
+            {
+                return Some(format!(
+                    "it cannot log in to {copy} again: {reason}; check .pgpass and pg_hba.conf"
+                ));
+            }
+        }
+        None
+    }
+}
+
+fn connected_copies(status: &ServerStatus) -> BTreeSet<CopyName> {
+    let standbys =
+        status.senders.iter().filter_map(|sender| sender.name.parse::<StandbyName>().ok());
+    let upstream = parse_conninfo(&status.conninfo).filter(|_| status.is_streaming);
+    standbys.map(|name| name.copy).chain(upstream.map(|(_, copy)| copy)).collect()
+}
+
+/// `psql` prints no error code for a failed login, so this goes by the words.
+pub(crate) fn parse_rejection(error: &str) -> Option<&str> {
+    let (_, reason) = error.split_once(" failed: ")?;
+    let words = ["password", "authentication failed", "pg_hba.conf", "certificate", "permission"];
+    words
+        .iter()
+        .any(|word| reason.contains(word))
+        .then(|| reason.trim_start_matches("FATAL:").trim())
+}

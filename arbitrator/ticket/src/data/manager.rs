@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::attempt::PromotionAttempt;
 use super::{
     Ceiling, CopyReport, CopyRole, DataOp, Lineage, PrimaryReport, ProgressMarks, ProgressStamp,
     PromotionBlocker, ReplicationState, StandbyName, StoreHealth, StoreObservation,
@@ -133,6 +134,7 @@ pub struct CopyManager {
     catch_up_target: Option<StandbyCatchUpTarget>,
     /// An offset that was acknowledged in this standby's name before the store was observed.
     expected_offset: Option<u64>,
+    promotion_attempt: Option<PromotionAttempt>,
 }
 
 /// Writes that were acknowledged before commits began to wait for a standby may be missing there.
@@ -156,6 +158,7 @@ impl CopyManager {
     /// Returns `None` if the copy is in the desired state or nothing can be done yet.
     pub fn next_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
         let (observation, data) = (context.observation, context.replication_state);
+        self.promotion_attempt.take_if(|attempt| !attempt.is_valid(context));
         let timeline = observation.position.unwrap_or_default().timeline;
         if observation.role == CopyRole::Primary {
             let allowed = context.intent != ServiceIntent::StandBy
@@ -177,7 +180,11 @@ impl CopyManager {
         if observation.role == CopyRole::Stopped {
             return Some(CopyStep::Start);
         }
-        self.standby_report_step(context).or_else(|| self.next_standby_step(context))
+        let failed_attempt =
+            self.promotion_attempt.filter(|_| context.intent == ServiceIntent::StandBy);
+        self.standby_report_step(context)
+            .or_else(|| failed_attempt?.next_step(context))
+            .or_else(|| self.next_standby_step(context))
     }
 
     /// Returns `None` if the ledger already has an identical report and this manager's last
@@ -189,14 +196,19 @@ impl CopyManager {
 
     /// The steps that promote a detached standby. Each must succeed before the next starts. If
     /// unauthorized writes are still unreported, that report is the only step.
-    pub fn promotion_steps(&self, context: &CopyContext<'_>) -> Option<Vec<CopyStep>> {
+    pub fn promotion_steps(&mut self, context: &CopyContext<'_>) -> Option<Vec<CopyStep>> {
         let (observation, data) = (context.observation, context.replication_state);
+        self.promotion_attempt.take_if(|attempt| !attempt.is_valid(context));
         if self.unauthorized_timeline.is_some() {
             return self.standby_report_step(context).map(|report| vec![report]);
         }
         let from = observation.position.filter(|_| observation.role == CopyRole::Standby)?;
         let last_timeline = data.max_timeline.max(from.timeline).max(observation.max_timeline);
         let timeline = last_timeline.checked_add(1)?;
+        let attempt =
+            PromotionAttempt::new(self.promotion_attempt, context.session, from, timeline);
+        // With any other limit, D2 allows a takeover without a final position.
+        self.promotion_attempt = data.max_loss.is_zero().then_some(attempt);
         let ceiling = context.proposed_ceiling();
         let op = DataOp::Promote {
             fork: TimelineFork { copy: context.local_copy.clone(), from, timeline },
@@ -216,22 +228,32 @@ impl CopyManager {
         Some(steps)
     }
 
+    /// Returns true from the discovery of a primary without permission until it is reported (D3).
+    pub fn has_found_unauthorized_primary(&self) -> bool {
+        self.unauthorized_timeline.is_some()
+    }
+
     /// Must be called before a step begins. A step that fails or times out may still take effect,
     /// so the manager drops the assumptions that the step could invalidate.
     pub fn on_step_started(&mut self, step: &CopyStep) {
         match step {
             CopyStep::Commit(_) => self.last_op_is_committed_report = false,
             CopyStep::SetSynchronous(_) | CopyStep::Promote(_) => self.catch_up_target = None,
+            CopyStep::Rewind { .. } | CopyStep::Seed(_) => self.promotion_attempt = None,
             _ => {}
         }
     }
 
     pub fn on_step_succeeded(&mut self, step: &CopyStep) {
+        if let Some(attempt) = &mut self.promotion_attempt {
+            attempt.on_step_succeeded(step);
+        }
         match step {
             CopyStep::Commit(DataOp::Report { .. }) => {
                 (self.last_op_is_committed_report, self.unauthorized_timeline, self.rejoin_note) =
                     (true, None, None);
             }
+            CopyStep::Promote(_) => self.promotion_attempt = None,
             CopyStep::SetSynchronous(standbys) => {
                 self.catch_up_target =
                     Some(StandbyCatchUpTarget { standbys: standbys.clone(), offset: None });
@@ -265,6 +287,9 @@ impl CopyManager {
             position: observation.position,
             streaming: observation.streaming,
             unauthorized_timeline: self.unauthorized_timeline,
+            unused_timeline: self
+                .promotion_attempt
+                .and_then(|attempt| attempt.unused_timeline(context)),
             rejoin_note: self.rejoin_note.clone(),
             driver_error: self.driver_error.clone(),
             primary,

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | this one | the state, and the operations that change it |
 //! | `amount.rs` | amounts of a log, and `max-loss` |
+//! | `attempt.rs` | establishes that a failed promotion has taken no write |
 //! | `loss.rs` | compares a copy with the primary's history |
 //! | `maintenance.rs` | pauses and restarts that an operator has requested |
 //! | `manager.rs` | chooses what a machine does with its own copy |
@@ -20,6 +21,7 @@
 //! | `synchronous.rs` | chooses the standbys that commits wait for |
 
 mod amount;
+mod attempt;
 mod loss;
 mod maintenance;
 mod manager;
@@ -131,6 +133,8 @@ pub struct CopyReport {
     /// The timeline on which the copy was found accepting writes without permission, if it was
     /// (D3).
     pub unauthorized_timeline: Option<u32>,
+    /// The timeline of a failed promotion, which has taken no write and never will (D5).
+    pub unused_timeline: Option<u32>,
     /// Set after a rewind or reseed. Says where the diverged writes were saved (D7).
     pub rejoin_note: Option<Note>,
     pub driver_error: Option<Note>,
@@ -583,9 +587,11 @@ impl ReplicationState {
     fn detect_demotion(&mut self) {
         let Some(fork) = self.latest_fork() else { return };
         let Some(copy) = self.copies.get(&fork.copy) else { return };
+        let is_unused = copy.report.unused_timeline == Some(fork.timeline);
+        let is_final = |at: Position| at.timeline == fork.timeline || is_unused && at == fork.from;
         self.primary_demoted |= copy.report.role == CopyRole::Standby
             && !copy.is_unverified
-            && copy.report.position.is_some_and(|position| position.timeline == fork.timeline)
+            && copy.report.position.is_some_and(is_final)
             && self.reported_offset(&fork.copy) >= Some(self.max_offset);
     }
 

@@ -63,6 +63,8 @@ struct SiteDatabase {
     agent_incarnation: u64,
     /// The agent observes its store only to promote it.
     skips_polls: bool,
+    /// The driver's `promote` fails, after the ledger has the fork.
+    fails_promotions: bool,
     /// As in the agent, the step after a report uses the same observation. With a new one, a busy
     /// primary would only ever report.
     reported_observation: Option<StoreObservation>,
@@ -119,6 +121,24 @@ pub fn assert_primary_survives_site_partition(seed: u64) {
         "the ticket has moved\n{}",
         log_tail(&sim.world.log)
     );
+}
+
+/// Fails each promotion at one of two synchronous sites. Site 0 is a primary that has crashed, and
+/// site 1 is the target of a move.
+///
+/// # Panics
+/// If a write is lost, or the other site does not take over.
+pub fn assert_takeover_after_failed_promotion(failing: usize) {
+    let mut sim = ReplicationSim::start_synchronous();
+    let timeline = sim.sites[0].timeline;
+    (sim.sites[failing].fails_promotions, sim.sites[failing].primary_term) = (true, None);
+    let copy = CopyName::from(&sim.world.nodes[failing].name);
+    sim.move_until(failing, |sim| {
+        sim.replication_state(failing)
+            .is_some_and(|data| data.max_timeline > timeline && data.was_promoted_last(&copy))
+    });
+    sim.move_until(1 - failing, |sim| sim.sites[1 - failing].primary_term.is_some());
+    sim.run_until_write_acked();
 }
 
 impl ReplicationSim {
@@ -224,6 +244,19 @@ impl ReplicationSim {
         }
         let idle_ms = self.world.rng.below(4_000);
         self.run_for_ms(idle_ms);
+    }
+
+    /// Repeats the request, because `resolve_stalled_move` cancels moves at random.
+    fn move_until(&mut self, site: usize, is_done: impl Fn(&Self) -> bool) {
+        for _ in 0..60 {
+            let (name, to) = (ticket_name(TICKET_NAMES[0]), self.world.nodes[site].name.clone());
+            self.world.submit_command(site, Command::Move { name, to, note: String::new() });
+            self.run_for_ms(2_000);
+            if is_done(self) {
+                return;
+            }
+        }
+        panic!("the move to {site} does not finish\n{}", log_tail(&self.world.log));
     }
 
     fn run_for_ms(&mut self, ms: u64) {
@@ -502,6 +535,10 @@ impl ReplicationSim {
             CopyStep::SetSynchronous(standbys) => self.sites[i].sync_standbys.clone_from(standbys),
             CopyStep::SetWriteLimit(offset) => self.sites[i].write_ceiling = *offset,
             CopyStep::Demote => self.sites[i].primary_term = None,
+            CopyStep::Promote(_) if self.sites[i].fails_promotions => {
+                self.sites[i].pending_promotion = None;
+                return;
+            }
             CopyStep::Promote(timeline) => self.promote(i, *timeline),
             CopyStep::Rewind { from, .. } | CopyStep::Seed(from) => {
                 let from = self.world.node_index(from.as_str());

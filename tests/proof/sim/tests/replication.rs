@@ -1,6 +1,9 @@
 //! Data replication under random faults. `TIERCE_SEEDS` sets the number of seeds.
 
-use tierce_sim::replication::{assert_primary_survives_site_partition, run_fault_rounds};
+use tierce_sim::replication::{
+    assert_primary_survives_site_partition, assert_takeover_after_failed_promotion,
+    run_fault_rounds,
+};
 
 #[test]
 fn promotion_loss_stays_within_recorded_bound() {
@@ -16,6 +19,11 @@ fn promotion_loss_stays_within_recorded_bound() {
     }
     println!("{promotions} promotions, {lost} writes lost within the bound, {rejoins} rejoins");
     assert!(promotions > seeds && lost > 0 && rejoins > 0, "the faults are too mild");
+}
+
+#[test]
+fn other_site_takes_over_after_failed_promotion() {
+    (0..2).for_each(assert_takeover_after_failed_promotion);
 }
 
 /// Uses several seeds, so that in some runs the standby site is the ledger's leader.

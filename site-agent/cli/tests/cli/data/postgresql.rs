@@ -120,6 +120,23 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.run_database_statement(ROME, &shutdown);
     scenario.wait_until(ROME, "a new standby", || standby().filter(|new| *new != pid));
     scenario.wait_for_acked_writes(PARIS);
+
+    // The ticket returns from a site whose promotion fails after the fork (rule D5).
+    let break_promotion = "alter function pg_promote rename to real_promote;
+        create function pg_catalog.pg_promote(bool) returns bool language plpgsql as 'begin
+            assert current_setting(''data_directory'') not like ''%/rome'', ''broken promotion'';
+            return real_promote(false);
+        end'";
+    scenario.run_database_statement(PARIS, break_promotion);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    let timeline = || scenario.acked_writes(PARIS).last().unwrap().timeline;
+    let before = timeline();
+    let (succeeded, output) = scenario.run_tierce(PARIS, "tickets move db --to rome");
+    assert!(!succeeded, "{output}");
+    scenario.wait_until(PARIS, "paris serves after rome's fork", || {
+        (timeline() > before + 1).then_some(())
+    });
+    assert_eq!(scenario.count_lost_writes(PARIS), 0);
 }
 
 /// Replication is asynchronous, so the last writes survive only because each move waits for the

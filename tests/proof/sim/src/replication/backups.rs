@@ -16,7 +16,7 @@ fn config() -> SimConfig {
 }
 
 impl ReplicationSim {
-    fn start_synchronous() -> Self {
+    pub(super) fn start_synchronous() -> Self {
         let mut sim = Self::with_config(SYNCHRONOUS_SEED, &config());
         sim.run_for_ms(8_000);
         sim.assert_standby_takeover(|result| result.is_ok());

@@ -160,6 +160,8 @@ impl CopyTask {
             intent: match phase {
                 RunPhase::Probing => ServiceIntent::Undecided,
                 RunPhase::Stopped => ServiceIntent::StandBy,
+                // The handover after a failed promotion may need the final position first (D5).
+                RunPhase::Failed if observation.role == CopyRole::Standby => ServiceIntent::StandBy,
                 _ => ServiceIntent::Serve,
             },
             other_copies: &others(&snapshot.copies),
@@ -416,7 +418,7 @@ impl CopyTask {
         self.manager.on_step_started(step);
         match step {
             CopyStep::Commit(op) => self.host.commit_data_op(&self.ticket, op.clone()).await?,
-            CopyStep::Demote => {
+            CopyStep::Demote if self.manager.has_found_unauthorized_primary() => {
                 let name = &self.ticket;
                 self.host.raise_alarm(format!(
                     "{name} accepts writes here without the ticket: demoting it"

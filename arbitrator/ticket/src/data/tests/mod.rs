@@ -1,5 +1,7 @@
 //! Tests of the data rules for cases that the model checker's two well-behaved stores never reach.
 
+mod failed_promotion;
+
 use super::*;
 
 fn parse_name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {

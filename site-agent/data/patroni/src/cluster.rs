@@ -8,6 +8,7 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tierce_driver_api::{Context as _, Error, Result};
+use tierce_postgresql::control::{LIMITS, Limits};
 use tierce_ticket::ids::CopyName;
 
 /// The answer to `GET /cluster`.
@@ -31,9 +32,22 @@ pub(crate) struct DynamicConfig {
     standby_cluster: Value,
     synchronous_mode: Value,
     pause: Value,
+    postgresql: Value,
 }
 
 impl DynamicConfig {
+    /// Patroni takes these settings from nowhere else. An invalid one is left out.
+    pub(crate) fn limits(&self) -> Limits {
+        let limits = LIMITS.into_iter().filter_map(|(name, _, default)| {
+            let value = match &self.postgresql["parameters"][name] {
+                Value::Null => default,
+                value => value.to_string().trim_matches('"').parse().ok()?,
+            };
+            Some((name.to_owned(), value))
+        });
+        limits.collect()
+    }
+
     /// True if Patroni starts a stopped leader as a standby that follows nobody.
     pub(crate) fn is_idle(&self) -> bool {
         let command = self.standby_cluster["restore_command"].as_str().unwrap_or_default();
@@ -199,6 +213,20 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_is_a_number_or_its_text() {
+        for (value, expected) in [
+            (json!(80), Some(80)),
+            (json!("80"), Some(80)),
+            (Value::Null, Some(100)),
+            (json!("many"), None),
+        ] {
+            let postgresql = json!({"parameters": {"max_connections": value}});
+            let limits = DynamicConfig { postgresql, ..DynamicConfig::default() }.limits();
+            assert_eq!(limits.get("max_connections").copied(), expected);
+        }
+    }
+
+    #[test]
     fn upstream_depends_on_membership() {
         let replica =
             |is_following| Membership::Replica { leader: "a.1".parse().ok(), is_following };
@@ -246,6 +274,7 @@ mod tests {
             for input in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
                 let config = serde_json::from_slice(&input).unwrap_or_default();
                 assert!(StandbyMode::Idle.to_patch(&config)["standby_cluster"].is_object());
+                config.limits();
                 Membership::Leader.upstream(&String::from_utf8_lossy(&input));
                 if let Ok(cluster) = serde_json::from_slice::<Cluster>(&input) {
                     cluster.problem(&config, "f".as_ref(), |name| cluster.leader() == Some(name));

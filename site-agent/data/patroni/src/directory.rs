@@ -1,4 +1,4 @@
-//! Hides the data directory from Patroni during a rewind or a seed.
+//! Hides the data directory from Patroni during a rewind, a seed, or a single-user start.
 //!
 //! Patroni would fill a missing directory, so a decoy takes its place. Patroni cannot start a
 //! server there, and gives its leader key up. A pause would affect all members, and any of them
@@ -55,7 +55,7 @@ impl DataDirectory {
         self.remove_decoy()?;
         let decoy = self.hidden_path();
         fs::create_dir(&decoy).with_context(|| decoy.display().to_string())?;
-        let notice = format!("Tierce rewinds or replaces this directory in {}.\n", decoy.display());
+        let notice = format!("Tierce works on this directory in {}.\n", decoy.display());
         write_file(&decoy.join(DECOY_NOTICE), notice).await?;
         if let Ok(version) = fs::read(self.0.home.join("PG_VERSION")) {
             write_file(&decoy.join("PG_VERSION"), version).await?;
@@ -65,10 +65,13 @@ impl DataDirectory {
     }
 
     /// Gives the data back to Patroni.
-    pub(crate) fn reveal(&self) -> Result<()> {
+    pub(crate) async fn reveal(&self) -> Result<()> {
         let is_whole = !rejoin::is_unfinished(&self.0.home);
         ensure!(is_whole, "{} is half rewound, so it must be reseeded", self.0.home.display());
         if self.is_hidden() {
+            if self.hidden_path().join("PG_VERSION").exists() {
+                self.server().unblock_start().await?;
+            }
             self.exchange()?;
             self.remove_decoy()?;
         }

@@ -13,6 +13,7 @@ mod check;
 mod cluster;
 mod config;
 mod directory;
+mod limits;
 mod rest;
 
 use std::cell::{Cell, RefCell};
@@ -38,12 +39,13 @@ use tierce_postgresql::session::{Session, quote_literal};
 use tierce_postgresql::{prepare, rejoin, synchronous};
 use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, StoreWarnings, WarningKind};
 use tierce_ticket::ids::CopyName;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use ureq::http::Method;
 
 use crate::cluster::{Cluster, DETACHED_PREFIX, DynamicConfig, Endpoint, Membership, StandbyMode};
 use crate::config::PatroniConfig;
 use crate::directory::DataDirectory;
+use crate::limits::LimitChange;
 use crate::rest::{REQUEST_TIMEOUT, RestClient};
 
 /// A Patroni that hangs delays each observation by this time.
@@ -79,6 +81,8 @@ pub struct Patroni {
     healthy_at: Cell<Option<Instant>>,
     /// The upstream has removed the log after this offset.
     unreachable_offset: Cell<Option<u64>>,
+    /// What the coming planned demotion must write into the log.
+    limit_change: RefCell<Option<LimitChange>>,
 }
 
 impl Patroni {
@@ -261,7 +265,7 @@ impl Patroni {
 
     /// A failed start must not hide where the old copy is. The agent repeats the start.
     async fn start_rejoined(&self, source: &Peer) {
-        if self.directory.reveal().is_ok() && self.set_upstream(source).await.is_ok() {
+        if self.directory.reveal().await.is_ok() && self.set_upstream(source).await.is_ok() {
             let _ = self.await_start(REJOIN_START_TIMEOUT).await;
         }
     }
@@ -295,6 +299,7 @@ impl Driver for Patroni {
             warnings: RefCell::default(),
             healthy_at: Cell::default(),
             unreachable_offset: Cell::default(),
+            limit_change: RefCell::default(),
         })
     }
 
@@ -311,10 +316,16 @@ impl Driver for Patroni {
             return Ok(StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() });
         }
         let others = self.spec.other_copies().count();
-        let observation = self
+        let mut observation = self
             .status_reader
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
+        // A move then need not wait until Patroni has started the old primary again.
+        if observation.role == CopyRole::Stopped
+            && let Some((system_id, position)) = server.read_final_position().await
+        {
+            (observation.system_id, observation.position) = (system_id.to_string(), Some(position));
+        }
         let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
         let needs_seed = observation.upstream.is_some()
             && observation
@@ -363,7 +374,7 @@ impl Driver for Patroni {
             let server = self.server();
             server.helper.signal_server(&server.directory, Signal::SIGQUIT).await?;
         }
-        self.directory.reveal()?;
+        self.directory.reveal().await?;
         self.cancel_promotion().await?;
         if self.server().is_marked_standby() && !self.server().is_running().await? {
             let _ = self.server().forbid_commits().await; // saves `follow` a reload
@@ -426,17 +437,24 @@ impl Driver for Patroni {
     async fn detach(&self) -> Result<DetachOutcome> {
         self.cancel_promotion().await?;
         change_file(FileChange::Remove(self.following_marker())).await?;
-        let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
-        let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
+        let mut may_restart = true;
         loop {
-            if self.set_mode_unless_led(&mode).await?.is_some() {
-                return Ok(DetachOutcome::NotElected);
+            let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
+            let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
+            loop {
+                if self.set_mode_unless_led(&mode).await?.is_some() {
+                    return Ok(DetachOutcome::NotElected);
+                }
+                if wait_until(POLL_TIMEOUT, async || Ok(self.is_true(&is_applied).await)).await? {
+                    break;
+                }
             }
-            if wait_until(POLL_TIMEOUT, async || Ok(self.is_true(&is_applied).await)).await? {
+            self.session().await?.replay_all().await?;
+            if !std::mem::take(&mut may_restart) || !self.has_outdated_limit().await? {
                 break;
             }
+            let _ = self.restart().await; // the old limit is better than no primary
         }
-        self.session().await?.replay_all().await?;
         let (_, problem) = self.inspect_cluster(REQUEST_TIMEOUT).await?;
         match self.file_problems().into_iter().next().or(problem) {
             Some(problem) => bail!(problem),
@@ -471,6 +489,7 @@ impl Driver for Patroni {
 
     async fn prepare(&self, deadline: Instant) -> Result<()> {
         let session = self.server().connect().await?;
+        self.limit_change.replace(self.find_limit_change(&session).await.unwrap_or_default());
         timeout_at(deadline, prepare::checkpoint(&session)).await?
     }
 
@@ -486,6 +505,7 @@ impl Driver for Patroni {
             "the Patroni cluster has changed during the promotion; see: patronictl -c {} list",
             self.config_file().display()
         );
+        self.limit_change.take();
         self.archive_task.cancel();
         server.complete_fork_segments().await?;
         server.reserve_timelines(self.status_reader.timeline(&server).await?, timeline).await?;
@@ -505,9 +525,27 @@ impl Driver for Patroni {
     }
 
     /// The stop also voids the permit of a cancelled promotion.
-    async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
+    async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {
+        // Each promotion begins by removing the marker, so a primary loses no time to the query.
+        if urgency == Urgency::Emergency
+            && self.following_marker().exists()
+            && !self.permit_file().exists()
+            && self.server().is_streaming_standby(deadline).await
+        {
+            return Ok(());
+        }
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        if let Some(change) = self.limit_change.take()
+            && urgency == Urgency::Planned
+            && self.server().is_running().await?
+        {
+            self.server().demote(remaining()).await?;
+            // After a failure, the old limits stay until the next move. `start` reveals the data.
+            let time_limit = remaining() / 2;
+            let _ = timeout(time_limit, self.log_lowered_limits(&change, time_limit)).await;
+        }
         let server = self.server();
-        server.demote(deadline.saturating_duration_since(Instant::now())).await?;
+        server.demote(remaining()).await?;
         RESTART_BARRIER.verify(&server.directory)
     }
 

@@ -9,7 +9,7 @@ use crate::lsn::{Lsn, WalLayout};
 
 /// The settings that must be at least as high at a hot standby as at its primary. Each has its
 /// name, its name in `pg_controldata`, and its default.
-pub(crate) const LIMITS: [(&str, &str, u32); 5] = [
+pub const LIMITS: [(&str, &str, u32); 5] = [
     ("max_connections", "max_connections", 100),
     ("max_worker_processes", "max_worker_processes", 8),
     ("max_wal_senders", "max_wal_senders", 10),
@@ -21,7 +21,7 @@ pub(crate) const LIMITS: [(&str, &str, u32); 5] = [
 pub type Limits = BTreeMap<String, u32>;
 
 /// Returns those of `limits` that are greater than in `other`.
-pub(crate) fn limits_above(limits: &Limits, other: &Limits) -> Limits {
+pub fn limits_above(limits: &Limits, other: &Limits) -> Limits {
     let mut above = limits.clone();
     above.retain(|name, value| other.get(name).is_some_and(|other| *value > *other));
     above

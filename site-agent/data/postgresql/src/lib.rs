@@ -21,7 +21,7 @@ mod settings;
 pub mod setup;
 mod shutdown;
 mod slots;
-mod startup;
+pub mod startup;
 pub mod synchronous;
 #[cfg(test)]
 mod tests;
@@ -217,6 +217,17 @@ impl Driver for Postgresql {
     }
 
     async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {
+        // Each promotion begins by emptying this file, so a primary loses no time to the query.
+        let has_text = |file: PathBuf| file.metadata().is_ok_and(|file| file.len() > 0);
+        if urgency == Urgency::Emergency
+            && self.upstream_file().await.is_ok_and(has_text)
+            && self.server.is_streaming_standby(deadline).await
+        {
+            return Ok(());
+        }
+        if urgency == Urgency::Planned && self.params.unit.is_some() {
+            self.await_unit_start(deadline).await;
+        }
         let must_log_limits = self.has_limits_to_log.take()
             && urgency == Urgency::Planned
             && self.server.is_running().await?;

@@ -147,7 +147,7 @@ impl LocalServer {
     }
 
     /// Lets a stopped server start, as a standby.
-    pub(crate) async fn unblock_start(&self) -> Result<()> {
+    pub async fn unblock_start(&self) -> Result<()> {
         self.mark_standby().await?;
         remove_file(&self.directory.join("recovery.signal")).await?;
         let is_block = |_: &str, line: &str| line.contains(MISSING_HBA_FILE);

@@ -36,7 +36,7 @@ fn owned_names() -> impl Iterator<Item = &'static str> {
 }
 
 impl Postgresql {
-    async fn upstream_file(&self) -> Result<PathBuf> {
+    pub(crate) async fn upstream_file(&self) -> Result<PathBuf> {
         Ok(self.server.helper.runtime_dir().await?.join("upstream.tierce.conf"))
     }
 

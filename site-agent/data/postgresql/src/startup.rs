@@ -11,15 +11,19 @@ use std::time::Duration;
 
 use tierce_driver_api::tools::{run, wait_until};
 use tierce_driver_api::{Context as _, Result, bail, ensure};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Postgresql;
 use crate::control::{ClusterState, LIMITS, Limits, PostmasterStatus, limits_above};
-use crate::server::remove_file;
+use crate::server::{LocalServer, remove_file};
 use crate::session::Session;
 
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(6);
 /// A longer recovery goes on after `start` has returned.
 const RECOVERY_WAIT: Duration = Duration::from_secs(2);
+/// `pg_ctlcluster` watches a new server for over two seconds.
+const UNIT_START_TIME: Duration = Duration::from_secs(5);
+const UPTIME_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_LOG_BYTES: u64 = 1 << 20;
 
 /// The files in which the server may log, each with its length at some moment.
@@ -44,10 +48,38 @@ pub(crate) fn find_fatal_error(log: &str) -> Option<&str> {
     lines.find_map(|line| Some(&line[line.find("FATAL: ").or_else(|| line.find("PANIC: "))?..]))
 }
 
-pub(crate) async fn running_limits(session: &Session) -> Result<Limits> {
+/// # Errors
+///
+/// Fails if the server gives no valid answer.
+pub async fn running_limits(session: &Session) -> Result<Limits> {
     let columns = LIMITS.map(|(name, ..)| format!("current_setting('{name}')::int {name}"));
     let sql = format!("select {}", columns.join(", "));
     session.records(&sql).await?.pop().context("PostgreSQL has returned no settings")
+}
+
+impl LocalServer {
+    /// Writes lowered limits into the log, by `command`, a start in single-user mode. Only the
+    /// holder may do that, after its shutdown and before it reports its final position. The server
+    /// then needs `unblock_start`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the shutdown was not clean, or if the server does not start.
+    pub async fn log_lowered_limits(
+        &self,
+        mut command: Command,
+        configured: &Limits,
+    ) -> Result<()> {
+        let control = self.control_data().await?;
+        ensure!(control.state == ClusterState::ShutDown, "the shutdown was not clean");
+        for (name, logged) in &control.limits {
+            // A raised limit would halt the successor's replay.
+            let value = configured.get(name).unwrap_or(logged).min(logged);
+            command.arg(format!("--{name}={value}"));
+        }
+        self.block_start().await?;
+        run(command.arg("template1")).await.map(drop)
+    }
 }
 
 impl Postgresql {
@@ -106,6 +138,18 @@ impl Postgresql {
         Ok(())
     }
 
+    /// A paused primary that an operator starts is a standby, which the agent stops and promotes.
+    /// An immediate stop would fail the operator's command.
+    pub(crate) async fn await_unit_start(&self, deadline: Instant) {
+        let sql = "select (1000 * extract(epoch from now() - pg_postmaster_start_time()))::int8
+            where pg_is_in_recovery()";
+        let time_limit = deadline.saturating_duration_since(Instant::now()) / 4;
+        let query = async { self.session().await?.value(sql).await.map(Duration::from_millis) };
+        if let Ok(Ok(uptime)) = timeout(UPTIME_QUERY_TIMEOUT.min(time_limit), query).await {
+            sleep(UNIT_START_TIME.saturating_sub(uptime).min(time_limit)).await;
+        }
+    }
+
     /// Has PostgreSQL read its configuration files. The server need not run.
     pub(crate) async fn find_configuration_error(&self) -> Option<String> {
         let mut command = self.server_command(&["-C", "port", "--lc_messages=C"]);
@@ -122,18 +166,9 @@ impl Postgresql {
         wait_until(LAUNCH_TIMEOUT, is_decided).await.map(drop)
     }
 
-    /// Writes lowered limits into the log, by a start in single-user mode. Only the holder may do
-    /// that, after its shutdown and before it reports its final position.
     pub(crate) async fn log_lowered_limits(&self) -> Result<()> {
-        let control = self.server.control_data().await?;
-        ensure!(control.state == ClusterState::ShutDown, "the shutdown was not clean");
-        let mut command = self.server_command(&["--single"]);
-        // A raised limit would halt the successor's replay.
-        for name in limits_above(&self.operator_configuration()?.limits(), &control.limits).keys() {
-            command.arg("-c").arg(format!("{name}={}", control.limits[name]));
-        }
-        self.server.block_start().await?;
-        run(command.arg("template1")).await.map(drop)
+        let configured = self.operator_configuration()?.limits();
+        self.server.log_lowered_limits(self.server_command(&["--single"]), &configured).await
     }
 
     /// Returns the limits that the running server has above its configuration.

@@ -52,7 +52,7 @@ pub(crate) fn for_each_socket(
     let directory = PathBuf::from(format!("/proc/{pid}/fd"));
     let mut visit_all = || -> io::Result<()> {
         let process = pidfd_open(pid)?;
-        for entry in Vec::from_iter(fs::read_dir(&directory)?).into_iter().rev() {
+        for entry in fs::read_dir(&directory)?.collect::<Vec<_>>().into_iter().rev() {
             let Some(target_fd) = socket_fd_from_link(&entry?.path()) else { continue };
             match pidfd_getfd(&process, target_fd).and_then(|socket| visit(&socket)) {
                 Err(Errno::EBADF | Errno::ENOTSOCK) => {}

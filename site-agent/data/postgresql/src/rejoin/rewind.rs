@@ -76,6 +76,10 @@ impl SegmentFilter {
         let Some(file) = path.strip_prefix("pg_wal/") else { return true };
         let status = file.strip_prefix("archive_status/").and_then(|file| file.rsplit_once('.'));
         let name = status.map_or(file, |(name, _)| name);
+        // Each promotion leaves such a segment for the archive. No recovery reads it.
+        if name.strip_suffix(".partial").is_some() {
+            return false;
+        }
         let Some(start) = self.size.parse_start(name) else { return true };
         if start < self.wanted.start && status.is_none() {
             self.omitted.push((start, name.to_owned()));
@@ -238,6 +242,8 @@ async fn write_checkpoint(server: &LocalServer, config_file: &Path) -> Result<()
     let mut recovery = server.command("postgres");
     recovery.args(["--single", "-D"]).arg(&server.directory);
     recovery.args(["--wal_keep_size=1TB", "--archive_mode=off", "--wal_log_hints=on"]);
+    // Debian's file names the usual place, where Patroni's decoy is now.
+    recovery.arg(format!("--data_directory={}", server.directory.display()));
     recovery.arg(format!("--config_file={}", config_file.display()));
     run(recovery.args(["--recovery_init_sync_method=syncfs", "template1"])).await.map(drop)
 }
@@ -354,7 +360,9 @@ async fn fetch_segment(
 mod tests {
     use super::*;
 
-    const PATHS: [(&str, bool); 9] = [
+    const PATHS: [(&str, bool); 11] = [
+        ("pg_wal/000000010000000100000005.partial", false),
+        ("pg_wal/archive_status/000000010000000100000005.partial.ready", false),
         ("pg_wal/000000010000000100000004", false),
         ("pg_wal/archive_status/000000010000000100000004.done", false),
         ("pg_wal/000000010000000100000005", true),

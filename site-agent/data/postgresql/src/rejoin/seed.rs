@@ -38,6 +38,15 @@ struct SourceLayout {
     tablespaces: Vec<(u32, PathBuf)>,
 }
 
+impl SourceLayout {
+    fn parse(json: &str) -> Result<Self> {
+        let layout = serde_json::from_str::<Self>(json).ok();
+        layout
+            .filter(|layout| layout.tablespaces.iter().all(|(_, path)| path.is_absolute()))
+            .context("the primary has sent an invalid list of tablespaces")
+    }
+}
+
 /// The new content of a volume, on that volume's file system. Dropping it removes what is left.
 struct StagedVolume {
     target: Volume,
@@ -89,9 +98,7 @@ pub async fn seed(
 
 /// Returns the new copy with its data directory first. All refusals come before the transfer.
 async fn download(server: &LocalServer, remote: &RemoteServer) -> Result<Vec<StagedVolume>> {
-    let source: SourceLayout =
-        serde_json::from_str(&remote.query(server, SOURCE_LAYOUT_SQL).await?)
-            .context("the primary has sent an invalid list of tablespaces")?;
+    let source = SourceLayout::parse(&remote.query(server, SOURCE_LAYOUT_SQL).await?)?;
     let old = list_volumes(&server.directory)?;
     let find_old = |kind| old.iter().find(|volume| volume.kind == kind).cloned();
     let refuse_nesting = |volume: &Volume| match nesting_problem(volume, &server.directory) {
@@ -293,4 +300,26 @@ pub async fn snapshot(server: &LocalServer, folder: &Path) -> Result<Vec<PathBuf
         paths.push(target);
     }
     Ok(paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzzed_tablespace_is_absolute_and_cannot_choose_its_target() {
+        let sample = r#"{"version" : 17, "tablespaces" : [[16384, "/a"], [16385, "/b=/c\\=d"]]}"#;
+        assert_eq!(SourceLayout::parse(sample).unwrap().tablespaces.len(), 2);
+        let samples = [sample.into(), sample.replace("/a", "a").into()];
+        bolero::check!().for_each(|bytes: &[u8]| {
+            for input in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
+                let layout = SourceLayout::parse(&String::from_utf8_lossy(&input));
+                for (_, location) in layout.iter().flat_map(|layout| &layout.tablespaces) {
+                    let option = tablespace_mapping(location, "/new".as_ref()).replace(r"\=", "");
+                    let mapping = option.strip_prefix("--tablespace-mapping=/").unwrap();
+                    assert!(mapping.split_once('=').is_none_or(|(_, target)| target == "/new"));
+                }
+            }
+        });
+    }
 }

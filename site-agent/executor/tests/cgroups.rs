@@ -238,6 +238,30 @@ async fn emergency_stop_kills_slow_daemons_before_unmounting() {
 }
 
 #[tokio::test]
+async fn killed_stop_action_is_repeated_only_after_the_guards_stop() {
+    for has_guard_stopped in [true, false] {
+        let Some(holder) = TicketHolderNode::new() else { return };
+        let first_stop_is_killed = "stop) mkdir first || exit 0
+            until [ -e sweep ]; do sleep 0.01; done; kill -KILL $$;;";
+        let spec = holder.install_daemonizing_agent("db", None, first_stop_is_killed);
+        holder.start_daemon(&spec).await;
+        let guard_stop = async {
+            while !holder.node.temp_path("first").exists() {
+                sleep(Duration::from_millis(10)).await;
+            }
+            if has_guard_stopped {
+                let guard = Executor::new(holder.node.executor.settings().clone()).unwrap();
+                assert!(guard.run(&spec, Action::Stop, &ActionContext::default()).await.is_ok());
+            }
+            fs::write(holder.node.temp_path("sweep"), "").unwrap();
+        };
+        let both = async { tokio::join!(holder.run_action(&spec, Action::Stop), guard_stop) };
+        let (outcome, ()) = tokio::time::timeout(WAIT_TIMEOUT, Box::pin(both)).await.unwrap();
+        assert_eq!(outcome.is_ok(), has_guard_stopped, "{outcome}");
+    }
+}
+
+#[tokio::test]
 async fn resource_running_outside_cgroup_is_uncontained() {
     for action in [Action::Monitor, Action::Start] {
         let Some(holder) = TicketHolderNode::new() else { return };

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use tierce_api::control::ResourceState;
 use tierce_api::finding::Severity::{Critical, Degraded, Unknown};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::health;
@@ -256,6 +257,11 @@ impl AgentSnapshot {
         let fault = self.current_fault(ticket, site).filter(|fault| fault.term() == Some(term));
         let is_starting = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Starting);
         let is_remote = *site != self.member_state.local_name;
+        // A restarted agent probes the resources that its predecessor has started (S6).
+        let is_adopting = self.local_ticket_status(ticket).is_some_and(|run| {
+            let mut states = run.resources.iter().map(|resource| resource.state);
+            states.all(|state| matches!(state, ResourceState::Running | ResourceState::Unknown))
+        });
         // The start report overrides the fault, because a site publishes the result of a start
         // before it updates its fault.
         let fault = match ticket
@@ -263,7 +269,7 @@ impl AgentSnapshot {
             .filter(|report| report.term == term)
             .map(|report| report.result)
         {
-            Some(Ok(_)) if is_starting && is_remote => None,
+            Some(Ok(_)) if is_starting && (is_remote || is_adopting) => None,
             Some(Err(reason)) if is_starting || (is_remote && fault.is_none()) => {
                 Some(Fault::new(term, Cause::StartFailed, reason.to_string()))
             }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_api::control::PlanStepKind;
 use tierce_api::control::{Health, ResourceView, RoutePeer, RouteView, TicketState, TicketView};
+use tierce_api::control::{PlanStepKind, ResourceState};
 use tierce_api::finding::Severity::{Critical, Degraded};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::Config;
@@ -337,6 +337,27 @@ fn view_shows_start_reports_until_cleared() {
         Some((5, None))
     );
     assert_eq!(report_start("paris", None), None);
+}
+
+#[test]
+fn probes_of_a_restarted_agent_are_no_outage() {
+    for (has_started, state, health) in [
+        (true, ResourceState::Unknown, Health::Ok),
+        (true, ResourceState::Starting, Health::Critical),
+        (false, ResourceState::Unknown, Health::Critical),
+    ] {
+        let mut fixture = ViewFixture::new();
+        let term = fixture.grant_web_ticket(fixture.paris_session);
+        let start = has_started.then_some(StartReport { term, result: Ok(Duration::ZERO) });
+        fixture.record_ticket_update("paris", TicketUpdate::Start(start));
+        let mut run =
+            LocalTicketStatus { phase: RunPhase::Starting, term, ..LocalTicketStatus::default() };
+        run.resources.push(ResourceView { state, ..ResourceView::default() });
+        let fault = crate::health::local_ticket_fault(&run, None).unwrap();
+        fixture.snapshot.local.ticket_faults.insert("web".to_owned(), fault);
+        fixture.snapshot.local.runner.tickets.insert("web".to_owned(), run);
+        assert_eq!(fixture.snapshot.status_view().health, health, "{has_started} {state}");
+    }
 }
 
 #[test]

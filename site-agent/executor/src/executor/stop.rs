@@ -74,7 +74,26 @@ impl TicketLeases<'_> {
 }
 
 impl Executor {
+    /// After its own stop, the guard kills the ticket's leftover processes, which can include this
+    /// stop's action. That is no failure of the resource, so the stop is repeated once.
     pub(super) async fn stop_with_proof(
+        &self,
+        spec: &ResourceSpec,
+        context: &ActionContext,
+        mut interrupted: Pin<&mut impl Future<Output = ()>>,
+    ) -> Outcome {
+        let outcome = self.attempt_stop(spec, context, interrupted.as_mut()).await;
+        let was_killed_by_other = outcome.signal == Some(Signal::SIGKILL as i32)
+            && !outcome.timed_out
+            && !outcome.cancelled;
+        let registry = RegistryMembership::new(self.settings(), spec).registry;
+        if was_killed_by_other && matches!(registry.load_enrolled_resource(&spec.id), Ok(None)) {
+            return self.attempt_stop(spec, context, interrupted).await;
+        }
+        outcome
+    }
+
+    async fn attempt_stop(
         &self,
         spec: &ResourceSpec,
         context: &ActionContext,

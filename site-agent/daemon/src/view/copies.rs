@@ -207,7 +207,7 @@ impl AgentSnapshot {
             StoreHealth::Stuck => (
                 Cause::StandbyUnfit,
                 "is stuck: its storage or its server finishes no writes",
-                remedy!("repair it"),
+                remedy!("free or repair its disk, and read its server's log"),
             ),
             StoreHealth::Unknown
                 if report.driver_error.is_some() && is_serving_primary(ticket, data, copy) =>

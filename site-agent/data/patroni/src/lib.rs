@@ -95,7 +95,7 @@ impl Patroni {
     }
 
     /// False without an answer, because Patroni may restart the server at any time.
-    async fn is_true(&self, condition: &str) -> bool {
+    async fn server_confirms(&self, condition: &str) -> bool {
         async { self.session().await?.query_bool(condition).await }.await.unwrap_or(false)
     }
 
@@ -316,16 +316,10 @@ impl Driver for Patroni {
             return Ok(StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() });
         }
         let others = self.spec.other_copies().count();
-        let mut observation = self
+        let observation = self
             .status_reader
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
-        // A move then need not wait until Patroni has started the old primary again.
-        if observation.role == CopyRole::Stopped
-            && let Some((system_id, position)) = server.read_final_position().await
-        {
-            (observation.system_id, observation.position) = (system_id.to_string(), Some(position));
-        }
         let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
         let needs_seed = observation.upstream.is_some()
             && observation
@@ -411,13 +405,13 @@ impl Driver for Patroni {
         let offset = session.value(&format!("select {REPLAYED_OFFSET}")).await?;
         let is_applied = self.set_upstream(upstream).await?;
         let is_done = format!("{is_applied} and {IS_STREAMING}");
-        if wait_until(STREAMING_TIMEOUT, async || Ok(self.is_true(&is_done).await)).await? {
+        if wait_until(STREAMING_TIMEOUT, async || Ok(self.server_confirms(&is_done).await)).await? {
             return Ok(());
         }
         let (name, file) = (&upstream.name, self.config_file().display());
         if let Some(leader) = self.other_leader().await? {
             ensure!(
-                self.is_true(&is_applied).await,
+                self.server_confirms(&is_applied).await,
                 "Patroni's leader {leader} does not follow {name}; repair that copy, or type: \
                  patronictl -c {file} switchover"
             );
@@ -425,7 +419,7 @@ impl Driver for Patroni {
         let (server, remote) = (self.server(), self.remote_server(upstream)?);
         remote.identify(&server).await?;
         if self.status_reader.find_removed_segment(&server, &remote, offset).await?.is_some()
-            && self.is_true(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
+            && self.server_confirms(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
         {
             self.unreachable_offset.set(Some(offset));
             bail!("the log that it needs has already been removed at {name}; reseed this copy");
@@ -445,7 +439,9 @@ impl Driver for Patroni {
                 if self.set_mode_unless_led(&mode).await?.is_some() {
                     return Ok(DetachOutcome::NotElected);
                 }
-                if wait_until(POLL_TIMEOUT, async || Ok(self.is_true(&is_applied).await)).await? {
+                if wait_until(POLL_TIMEOUT, async || Ok(self.server_confirms(&is_applied).await))
+                    .await?
+                {
                     break;
                 }
             }

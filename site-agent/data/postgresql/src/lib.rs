@@ -140,11 +140,6 @@ impl Driver for Postgresql {
         if observation.position.is_none() && observation.role != CopyRole::Unknown {
             self.warnings.take();
         }
-        if observation.role == CopyRole::Stopped
-            && let Some((system_id, position)) = server.read_final_position().await
-        {
-            (observation.system_id, observation.position) = (system_id.to_string(), Some(position));
-        }
         observation.warnings.clone_from(&self.warnings.borrow());
         Ok(observation)
     }

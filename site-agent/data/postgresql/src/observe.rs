@@ -171,8 +171,16 @@ impl StatusReader {
         let is_unfinished = rejoin::is_unfinished(&server.home);
         if !server.is_running().await? {
             // Only a new copy cures an interrupted rewind. Its own writes are saved by then.
-            let is_empty = is_unfinished || rejoin::is_empty(&server.directory)?;
-            return Ok(with_role(if is_empty { CopyRole::Empty } else { CopyRole::Stopped }));
+            if is_unfinished || rejoin::is_empty(&server.directory)? {
+                return Ok(with_role(CopyRole::Empty));
+            }
+            let mut observation = with_role(CopyRole::Stopped);
+            // A move then need not wait until the old primary has started again.
+            if let Some((system_id, position)) = server.read_final_position().await {
+                observation.system_id = system_id.to_string();
+                observation.position = Some(position);
+            }
+            return Ok(observation);
         }
         let directory = server.directory.display();
         ensure!(!is_unfinished, "a server runs in {directory}, which is half rewound: stop it");

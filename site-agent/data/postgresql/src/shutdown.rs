@@ -86,9 +86,10 @@ impl LocalServer {
         self.demote_with(self.connect(), Instant::now() + time_limit).await
     }
 
-    /// True if the server needs no demotion, which a restarted agent also asks of a standby. A
-    /// promotion leaves one of these files until it takes effect, and then ends the stream for
-    /// good. Uses at most a quarter of the time until `deadline`.
+    /// Returns true if the server streams as a standby and has no promotion pending, so that it
+    /// needs no demotion. Uses at most a quarter of the time until `deadline`.
+    ///
+    /// The files are checked first: a promotion has one of them until it has ended the stream.
     pub async fn is_streaming_standby(&self, deadline: Instant) -> bool {
         let lacks = |name| matches!(self.directory.join(name).try_exists(), Ok(false));
         let condition = "pg_is_in_recovery() and current_setting('primary_conninfo') <> ''
@@ -119,7 +120,7 @@ impl LocalServer {
 
     /// Returns the system identifier and the end of the log, if the stopped server was a primary,
     /// has shut down cleanly, and will start as a standby. Its last record is then the checkpoint.
-    pub async fn read_final_position(&self) -> Option<(u64, Position)> {
+    pub(crate) async fn read_final_position(&self) -> Option<(u64, Position)> {
         let ControlData { state, system_identifier, wal_layout, timeline, checkpoint, .. } =
             self.control_data().await.ok()?;
         (state == ClusterState::ShutDown && self.is_marked_standby()).then_some(())?;

@@ -112,14 +112,14 @@ pub fn layout_problems(directory: &Path) -> Vec<String> {
         nesting_problem(volume, directory).or_else(|| {
             // Stray files are at the top, and a walk through all tables would be slow.
             let entries = list_entries(&volume.path).ok()?.into_iter();
-            let entry = entries.filter(|entry| is_denied(entry, AccessFlags::R_OK)).min()?;
+            let entry = entries.filter(|entry| is_access_denied(entry, AccessFlags::R_OK)).min()?;
             Some(format!("a rewind or a seed cannot read {}; move it elsewhere", entry.display()))
         })
     });
     problems.collect()
 }
 
-pub(super) fn is_denied(path: &Path, mode: AccessFlags) -> bool {
+pub(super) fn is_access_denied(path: &Path, mode: AccessFlags) -> bool {
     access(path, mode) == Err(nix::errno::Errno::EACCES)
 }
 

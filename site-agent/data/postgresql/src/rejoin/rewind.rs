@@ -16,7 +16,7 @@ use tierce_sys::process::ProgramRunner;
 use tokio::net::UnixListener;
 use tokio::time::{Instant, sleep};
 
-use super::layout::is_denied;
+use super::layout::is_access_denied;
 use super::source::{MAX_VALUE_BYTES, SourceSession};
 use super::{
     Supervisor, copy_config_files, copy_entries, file_name, finish_as_standby, list_entries,
@@ -163,7 +163,7 @@ pub async fn rewind(
 fn make_files_writable(directory: &Path) -> Result<()> {
     for file in list_entries(directory)? {
         if !file.is_symlink()
-            && is_denied(&file, AccessFlags::W_OK)
+            && is_access_denied(&file, AccessFlags::W_OK)
             && let Ok(content) = fs::read(&file)
         {
             AtomicWrite::durable().write(&file, content)?;

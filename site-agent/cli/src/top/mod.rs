@@ -217,7 +217,8 @@ mod tests {
             .with_interval(Duration::from_millis(50))
             .until(|| {
                 ok_if(tmux(&["capture-pane", "-p"]), |screen| {
-                    screen.contains("as a bug would\n") && screen.contains("speed")
+                    // stty prints this flag after those that matter here.
+                    screen.contains("as a bug would\n") && screen.contains("echoke")
                 })
             });
         assert!(screen.contains(" icanon") && screen.contains(" echo "), "{screen}");

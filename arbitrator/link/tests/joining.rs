@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::common::*;
-use tierce_link::join::{JOIN_ALPN, fetch_crl, join, renew_certificate};
+use tierce_link::join::{JOIN_ALPN, KeyAwaitingCertificate, fetch_crl, join, renew_certificate};
 use tierce_link::pki::{Fingerprint, InvitationState, RevocationTarget};
 use tierce_link::{Ca, JoinError, JoinRefusal, JoinString, LinkEvent, Refusal, Role};
 use tokio::time::sleep;
@@ -85,6 +85,34 @@ async fn join_retries_when_connection_dies_after_handshake() {
         }
     });
     join(&invitation, &fixture.member_dir("north")).await.unwrap();
+}
+
+#[test]
+fn repeated_join_request_gets_the_same_certificate() {
+    let fixture = TenantFixture::new("acme");
+    let JoinString { secret, identity, .. } =
+        create_join_string(&fixture, "north", &["a:1".to_owned()], INVITATION_TTL);
+    let redeem = |key: &KeyAwaitingCertificate| {
+        fixture.ca.redeem_invitation(&secret, &identity, &key.csr).map(|grant| grant.cert_der)
+    };
+    let [key, other_key] = [(); 2].map(|()| KeyAwaitingCertificate::new().unwrap());
+    let certificate = redeem(&key).unwrap();
+    assert_eq!(redeem(&key), Ok(certificate));
+    assert_eq!(redeem(&other_key), Err(JoinRefusal::AlreadyUsed));
+}
+
+#[tokio::test]
+async fn join_waits_for_a_server_that_is_still_starting() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    let invitation =
+        create_join_string(&fixture, "north", &[arb.addr().to_string()], INVITATION_TTL);
+    let dir = fixture.member_dir("north");
+    let (joined, ()) = tokio::join!(join(&invitation, &dir), async {
+        sleep(Duration::from_millis(200)).await;
+        arb.link.serve_joins(Ca::open(&fixture.ca_dir()).unwrap()).unwrap();
+    });
+    joined.unwrap();
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -12,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use thiserror::Error;
 use tierce_remedy::{Diagnose, Diagnosis, remedy};
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::setup::Invitation;
 use super::{
@@ -28,6 +29,8 @@ use crate::request_client::{RequestError, connect_and_request};
 use crate::tls::{self, ServerTrust, TenantTls};
 
 const MAX_RESOLVED_ADDRESSES: usize = 4;
+const MAX_REFUSAL_RETRIES: u32 = 4;
+const REFUSAL_RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
 /// A failed join or renewal. Nothing is written to the member's directory until the response has
 /// been verified.
@@ -144,7 +147,10 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
 pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> {
     let JoinString { identity, addresses, ca_fingerprint: ca, .. } = &invitation.0;
     let trust = || ServerTrust::PinnedCa { tenant: identity.tenant.clone(), ca_fingerprint: *ca };
-    let request = CredentialRequest::FetchSetup(invitation.id());
+    let mut idempotency_key = [0; 16];
+    aws_lc_rs::rand::fill(&mut idempotency_key)
+        .map_err(PkiError::crypto_error_mapper("generating a request's key"))?;
+    let request = CredentialRequest::FetchSetup { invitation_id: invitation.id(), idempotency_key };
     match request_from_any_address(addresses, &identity.tenant, &trust, None, &request).await {
         Ok((CredentialResponse::Setup(sealed), address)) => {
             let reason = "the set-up cannot be decrypted with this invitation";
@@ -373,6 +379,7 @@ async fn request_from_any_address(
     validate_addresses(addresses).map_err(|e| JoinError::InvalidAddresses(e.diagnose()))?;
     let bytes =
         request.encode().ok_or_else(|| LinkError::Tls("a request cannot be encoded".into()))?;
+    let refusal_retries = if request.redeems_invitation() { MAX_REFUSAL_RETRIES } else { 0 };
     let mut last_refusal = None;
     let mut failed_attempts = Vec::new();
     for address in addresses {
@@ -393,7 +400,8 @@ async fn request_from_any_address(
                 client_credentials.map(AsRef::as_ref),
                 vec![JOIN_ALPN.to_vec()],
             )?;
-            let result = timeout(JOIN_TIMEOUT, send_with_retry(target, tenant, config, &bytes));
+            let sending = send_with_retry(target, tenant, config, &bytes, refusal_retries);
+            let result = timeout(JOIN_TIMEOUT, sending);
             let failure =
                 match result.await.map(|outcome| outcome.map(|b| CredentialResponse::decode(&b))) {
                     Ok(Ok(Some(response))) => return Ok((response, address.clone())),
@@ -420,29 +428,42 @@ async fn request_from_any_address(
         .unwrap_or(JoinError::Unreachable { failed_attempts: failed_attempts.join("; ") }))
 }
 
-/// Sends the request a second time if its connection dies. A node's agent replaces its listener
-/// when it begins to act for the site, which often happens just as the other machines join.
+/// Sends the request a second time if its connection dies, and up to `refusal_retries` more times
+/// if the server does not serve it yet. A node's agent replaces its listener when it begins to act
+/// for the site, which often happens just as the other machines join.
+///
+/// The server may have processed an earlier request. So each attempt sends the same bytes, to which
+/// the server repeats its response.
 async fn send_with_retry(
     target: SocketAddr,
     tenant: &Tenant,
     config: rustls::ClientConfig,
     request: &[u8],
+    mut refusal_retries: u32,
 ) -> Result<Vec<u8>, RequestError> {
-    let send = || {
-        let request = || request.to_vec();
-        connect_and_request(
+    let mut has_reconnected = false;
+    loop {
+        let result = connect_and_request(
             target,
             tenant,
             config.clone(),
             JOIN_TIMEOUT,
-            request,
+            || request.to_vec(),
             MAX_JOIN_MESSAGE_BYTES,
-        )
-    };
-    match send().await {
-        Err(RequestError::Unreachable(_) | RequestError::Refused(Refusal::Shutdown)) => {
-            send().await
+        );
+        match result.await {
+            Err(RequestError::Unreachable(_) | RequestError::Refused(Refusal::Shutdown))
+                if !has_reconnected =>
+            {
+                has_reconnected = true;
+            }
+            Err(RequestError::Refused(
+                Refusal::Shutdown | Refusal::UnknownTenant | Refusal::JoinNotServed,
+            )) if refusal_retries > 0 => {
+                refusal_retries -= 1;
+                sleep(REFUSAL_RETRY_INTERVAL).await;
+            }
+            result => return result,
         }
-        result => result,
     }
 }

@@ -23,8 +23,12 @@ pub enum CredentialRequest {
     },
     /// Needs no client certificate, so that a revoked member can learn of its revocation.
     FetchCrl,
-    /// Holds the invitation's ID, which is derived from its secret but does not reveal it.
-    FetchSetup([u8; 32]),
+    FetchSetup {
+        /// Derived from the invitation's secret, which it does not reveal.
+        invitation_id: [u8; 32],
+        /// Chosen at random by the client. A repeated request gets the same response.
+        idempotency_key: [u8; 16],
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,10 @@ pub enum CredentialResponse {
 }
 
 impl CredentialRequest {
+    pub(super) fn redeems_invitation(&self) -> bool {
+        matches!(self, Self::Join { .. } | Self::FetchSetup { .. })
+    }
+
     pub fn encode(&self) -> Option<Vec<u8>> {
         postcard::to_stdvec(self).ok()
     }

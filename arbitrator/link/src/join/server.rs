@@ -139,8 +139,9 @@ fn answer_credential_request(
     let ca = sources.ca.as_deref();
     let granted = match (CredentialRequest::decode(bytes), client_cert) {
         (None, _) => Err(JoinRefusal::BadRequest),
-        (Some(CredentialRequest::FetchSetup(id)), _) => {
-            let claimed = setup::take_encrypted_setup(sources.invitations_dir.as_ref()?, &id)?;
+        (Some(CredentialRequest::FetchSetup { invitation_id, idempotency_key }), _) => {
+            let dir = sources.invitations_dir.as_ref()?;
+            let claimed = setup::claim_setup(dir, &invitation_id, &idempotency_key)?;
             return Some(
                 claimed.map_or_else(CredentialResponse::Refused, CredentialResponse::Setup),
             );

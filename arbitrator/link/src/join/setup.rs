@@ -1,12 +1,13 @@
 //! An invitation that brings a machine its whole set-up: configuration, keys and certificate.
 //!
 //! The inviter encrypts the set-up and stores it in a directory. Its agent serves the ciphertext
-//! once. Both the key and the file name derive from the invitation's secret, and only the name is
-//! transmitted. So a member that intercepts the request can use the invitation up, but can neither
-//! read the set-up nor forge one.
+//! to one client. Both the key and the file name derive from the invitation's secret, and only the
+//! name is transmitted. So a member that intercepts the request can use the invitation up, but can
+//! neither read the set-up nor forge one.
 
 use std::fmt;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
@@ -132,38 +133,32 @@ fn subdirectories(dir: &Path) -> impl Iterator<Item = PathBuf> {
     entries.map(|entry| entry.path()).filter(|path| path.is_dir())
 }
 
-/// Succeeds at most once for each invitation. Returns `None` if the ID is unknown.
-pub(super) fn take_encrypted_setup(
+/// Returns the encrypted set-up, or `None` if the ID is unknown. Only the first `idempotency_key`
+/// succeeds. It does so until the invitation expires, because a response can get lost.
+pub(super) fn claim_setup(
     dir: &Path,
     id: &[u8; 32],
+    idempotency_key: &[u8; 16],
 ) -> Option<Result<Vec<u8>, JoinRefusal>> {
-    subdirectories(dir).find_map(|subdir| take_encrypted_setup_from_machine_dir(&subdir, id))
+    let name = HEXLOWER.encode(id);
+    let path = subdirectories(dir).map(|dir| dir.join(&name)).find(|path| path.exists())?;
+    Some(claim_stored_setup(&path, idempotency_key))
 }
 
-#[expect(clippy::disallowed_methods, reason = "the rename claims the invitation")]
-fn take_encrypted_setup_from_machine_dir(
-    dir: &Path,
-    id: &[u8; 32],
-) -> Option<Result<Vec<u8>, JoinRefusal>> {
-    let unused_path = dir.join(HEXLOWER.encode(id));
-    let used_path = unused_path.with_extension("used");
-    let Ok(stored) = files::read_bounded_file(&unused_path) else {
-        return used_path.exists().then_some(Err(JoinRefusal::AlreadyUsed));
-    };
-    let (expires_at, sealed) = stored.split_first_chunk()?;
+fn claim_stored_setup(path: &Path, idempotency_key: &[u8; 16]) -> Result<Vec<u8>, JoinRefusal> {
+    let stored = files::read_bounded_file(path).map_err(|_| JoinRefusal::Internal)?;
+    let (expires_at, sealed) = stored.split_first_chunk().ok_or(JoinRefusal::Internal)?;
     if unix_time().as_secs() >= u64::from_be_bytes(*expires_at) {
-        return Some(Err(JoinRefusal::Expired));
+        return Err(JoinRefusal::Expired);
     }
-    // The rename claims the invitation atomically: of two concurrent requests, only one succeeds.
-    if fs::rename(&unused_path, &used_path).is_err() {
-        return Some(Err(if used_path.exists() {
-            JoinRefusal::AlreadyUsed
-        } else {
-            JoinRefusal::Internal
-        }));
+    // A link is created atomically with its target, so only one of two concurrent requests wins.
+    let (claim_path, claimant) = (path.with_extension("claim"), HEXLOWER.encode(idempotency_key));
+    let _ = symlink(&claimant, &claim_path);
+    if fs::read_link(&claim_path).map_err(|_| JoinRefusal::Internal)? != Path::new(&claimant) {
+        return Err(JoinRefusal::AlreadyUsed);
     }
-    let erased = fs::write(&used_path, []).and_then(|()| sync_dir(dir));
-    Some(erased.map(|()| sealed.to_vec()).map_err(|_| JoinRefusal::Internal))
+    path.parent().map_or(Ok(()), sync_dir).map_err(|_| JoinRefusal::Internal)?;
+    Ok(sealed.to_vec())
 }
 
 impl fmt::Display for Invitation {
@@ -208,17 +203,25 @@ mod tests {
             ["a", "b"].map(|n| create_invitation(dir.path(), n, Duration::from_hours(1)));
         assert_eq!(ours.to_string().parse(), Ok(ours.clone()));
         assert!(ours.to_string().parse::<JoinString>().is_err());
-        let mut sealed = take_encrypted_setup(dir.path(), &ours.id()).unwrap().unwrap();
+        let mut sealed = claim_setup(dir.path(), &ours.id(), &[1; 16]).unwrap().unwrap();
         assert!(!sealed.windows(SAMPLE_SETUP.len()).any(|part| part == SAMPLE_SETUP));
         assert_eq!(ours.decrypt_setup(sealed.clone()).as_deref(), Some(SAMPLE_SETUP));
         assert_eq!(other.decrypt_setup(sealed.clone()), None);
         sealed[0] ^= 1;
         assert_eq!(ours.decrypt_setup(sealed), None);
         assert_eq!(
-            take_encrypted_setup(dir.path(), &ours.id()),
+            claim_setup(dir.path(), &ours.id(), &[2; 16]),
             Some(Err(JoinRefusal::AlreadyUsed))
         );
-        assert_eq!(take_encrypted_setup(dir.path(), &other.0.secret.0), None);
+        assert_eq!(claim_setup(dir.path(), &other.0.secret.0, &[1; 16]), None);
+    }
+
+    #[test]
+    fn repeated_claim_gets_the_same_setup() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = create_invitation(dir.path(), "a", Duration::from_hours(1)).id();
+        let first = claim_setup(dir.path(), &id, &[1; 16]).unwrap().unwrap();
+        assert_eq!(claim_setup(dir.path(), &id, &[1; 16]), Some(Ok(first)));
     }
 
     #[test]
@@ -229,7 +232,7 @@ mod tests {
         Invitation::delete_all_except_for(dir.path(), &["a"]).unwrap();
         assert_eq!(
             invitations
-                .map(|invitation| take_encrypted_setup(dir.path(), &invitation.id()).is_some()),
+                .map(|invitation| claim_setup(dir.path(), &invitation.id(), &[1; 16]).is_some()),
             [false, true, false]
         );
     }
@@ -239,7 +242,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let expired = create_invitation(dir.path(), "a", Duration::ZERO);
         assert_eq!(
-            take_encrypted_setup(dir.path(), &expired.id()),
+            claim_setup(dir.path(), &expired.id(), &[1; 16]),
             Some(Err(JoinRefusal::Expired))
         );
     }

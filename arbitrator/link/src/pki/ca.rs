@@ -23,7 +23,7 @@ use time::OffsetDateTime;
 use super::cert::{Fingerprint, Serial, sha256};
 use super::crl::{certificate_pem, crl_pem};
 use super::invitation::{JoinRefusal, JoinString, Secret, validate_addresses};
-use super::ledger::{CaLedger, CaLedgerEntry};
+use super::ledger::{CaLedger, CaLedgerEntry, Redemption};
 use super::member::load_certificate;
 use super::{
     CA_FILE, CRL_FILE, CertInfo, Crl, MemberCredentials, PkiError, store_crl_if_newer,
@@ -338,7 +338,7 @@ impl Ca {
         ledger.append(&[CaLedgerEntry::Invited {
             at: now,
             identity: identity.clone(),
-            hash: secret_hash_hex(&secret),
+            hash: sha256_hex(&secret),
             expires,
             addresses: addresses.to_vec(),
         }])?;
@@ -351,7 +351,8 @@ impl Ca {
         })
     }
 
-    /// Issues a certificate for the key in `csr`. Each invitation can be redeemed only once.
+    /// Issues a certificate for the key in `csr`. An invitation yields one certificate. The same
+    /// request gets it again until the invitation expires, because a response can get lost.
     ///
     /// # Errors
     ///
@@ -368,11 +369,12 @@ impl Ca {
         }
         let request = parse_csr(csr)?;
         let mut ledger = self.open_reconciled_ledger().map_err(log_as_internal_refusal)?;
-        let hash = secret_hash_hex(&secret.0);
+        let hash = sha256_hex(&secret.0);
         let (invited, expires) =
             find_invitation(&ledger, &hash).ok_or(JoinRefusal::UnknownSecret)?;
-        let now = unix_now();
-        if ledger.is_invitation_used(&hash) {
+        let (now, csr_hash) = (unix_now(), sha256_hex(csr));
+        let redemption = ledger.find_redemption(&hash).filter(|first| first.csr_hash == csr_hash);
+        if redemption.is_none() && ledger.is_invitation_used(&hash) {
             return Err(JoinRefusal::AlreadyUsed);
         }
         if now >= expires {
@@ -381,12 +383,19 @@ impl Ca {
         if invited != *claimed {
             return Err(JoinRefusal::WrongName { invited: Box::new(invited) });
         }
-        // Mark the invitation used first. A crash then wastes it, but never yields two
-        // certificates.
-        ledger.append(&[CaLedgerEntry::Used { at: now, hash }]).map_err(log_as_internal_refusal)?;
-        let (cert, _) = self
-            .sign_and_record(&mut ledger, invited, &request.public_key)
-            .map_err(log_as_internal_refusal)?;
+        let cert = if let Some(Redemption { cert_pem, .. }) = redemption {
+            let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes());
+            cert.map_err(|_| JoinRefusal::Internal)?.to_vec()
+        } else {
+            let (cert, _) = self
+                .sign_and_record(&mut ledger, invited, &request.public_key)
+                .map_err(log_as_internal_refusal)?;
+            // A crash before this entry leaves the invitation open, but nobody has the certificate.
+            let redemption = Some(Redemption { csr_hash, cert_pem: certificate_pem(&cert) });
+            let used = CaLedgerEntry::Used { at: now, hash, redemption };
+            ledger.append(&[used]).map_err(log_as_internal_refusal)?;
+            cert
+        };
         drop(ledger);
         self.bundle_with_ca_and_crl(cert)
     }
@@ -731,8 +740,11 @@ fn cancel_open_invitations(
         CaLedgerEntry::Invited { identity, at, hash, expires, .. }
             if identity.name == *name && *at < before && now < *expires =>
         {
-            (!ledger.is_invitation_used(hash))
-                .then(|| CaLedgerEntry::Used { at: now, hash: hash.clone() })
+            (!ledger.is_invitation_used(hash)).then(|| CaLedgerEntry::Used {
+                at: now,
+                hash: hash.clone(),
+                redemption: None,
+            })
         }
         _ => None,
     });
@@ -821,8 +833,8 @@ fn random_serial() -> Result<Serial, PkiError> {
     })
 }
 
-fn secret_hash_hex(secret: &[u8; 32]) -> String {
-    data_encoding::HEXLOWER.encode(&sha256(secret))
+fn sha256_hex(bytes: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(&sha256(bytes))
 }
 
 fn unix_seconds(time: SystemTime) -> u64 {

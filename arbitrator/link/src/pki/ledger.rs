@@ -44,11 +44,21 @@ pub(super) enum CaLedgerEntry {
     Used {
         at: u64,
         hash: String,
+        /// `None` for a cancelled invitation.
+        redemption: Option<Redemption>,
     },
     Revoked {
         at: u64,
         serial: Serial,
     },
+}
+
+/// A request and its response, kept so that a client that lost the response can ask again.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Redemption {
+    /// The SHA-256 of the certificate signing request, in hex.
+    pub(super) csr_hash: String,
+    pub(super) cert_pem: String,
 }
 
 /// Holds an exclusive file lock until it is dropped.
@@ -137,6 +147,15 @@ impl CaLedger {
         self.entries.iter().any(|e| matches!(e, CaLedgerEntry::Used { hash: h, .. } if h == hash))
     }
 
+    pub(super) fn find_redemption(&self, invitation_hash: &str) -> Option<&Redemption> {
+        self.entries.iter().find_map(|entry| match entry {
+            CaLedgerEntry::Used { hash, redemption, .. } if hash == invitation_hash => {
+                redemption.as_ref()
+            }
+            _ => None,
+        })
+    }
+
     pub(super) fn is_revoked(&self, serial: &Serial) -> bool {
         self.entries
             .iter()
@@ -172,7 +191,7 @@ mod tests {
     use super::*;
 
     fn invitation_used_entry(hash: &str) -> CaLedgerEntry {
-        CaLedgerEntry::Used { at: 1, hash: hash.into() }
+        CaLedgerEntry::Used { at: 1, hash: hash.into(), redemption: None }
     }
 
     #[test]

@@ -60,7 +60,12 @@ async fn resources_stop_in_the_given_order_and_are_probed() {
         let node = test_node();
         let records = ["b", "a"].map(|id| install_logging_resource(&node, id, ""));
         assert!(run_emergency_stop(&node, kind, &records).await.is_empty());
-        assert_eq!(read_action_log(&node), "stop-b stop-a monitor-b monitor-a");
+        let mut log = read_action_log(&node);
+        if matches!(kind, SiteKind::Pacemaker) {
+            // There the probes run in parallel.
+            log = log.replace("monitor-a monitor-b", "monitor-b monitor-a");
+        }
+        assert_eq!(log, "stop-b stop-a monitor-b monitor-a", "{kind:?}");
     }
 }
 

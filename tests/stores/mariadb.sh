@@ -105,6 +105,11 @@ crowd) # runs a long UPDATE, and takes all connections, also the one for adminis
 	until sql -e 'show processlist' | grep -q 'update app.batch'; do sleep 0.05; done
 	while sql -e '' 2>/dev/null; do setsid "$0" run 'do sleep(600)' </dev/null &>/dev/null & done
 	;;
+take_lock) # another account takes the driver's user lock
+	setsid mariadb --defaults-file="$DATA.credentials" --socket "$DATA.sock" \
+		-e "do get_lock('tierce', 600), sleep(600)" </dev/null &>/dev/null &
+	until sql -e 'show processlist' | grep -q 'User sleep.*get_lock'; do sleep 0.05; done
+	;;
 keys) sql -e 'select id from app.t' ;;
 run) sql -e "$2" ;;
 esac

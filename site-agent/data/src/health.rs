@@ -1,13 +1,18 @@
 //! Tells a stuck store from a busy one (O1, O2).
 
+use std::fs;
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
+use tierce_driver_api::Profile;
 use tierce_ticket::data::{CopyRole, StoreHealth};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+// Other errors, such as a missing directory, say nothing about the storage.
+const DEVICE_FAULTS: [Errno; 2] = [Errno::EIO, Errno::EROFS];
+const SPACE_FAULTS: [Errno; 2] = [Errno::ENOSPC, Errno::EDQUOT];
 
 /// Combines a driver's answer with the worker's knowledge. A store stays stuck after its server has
 /// been killed, so that it does not get the ticket back.
@@ -40,14 +45,15 @@ impl StorageProbe {
     }
 
     /// Leaves the healthy volume of a stopped store alone, because an operator may unmount it.
-    pub(crate) fn start_if_due(&mut self, directories: Vec<PathBuf>, is_store_down: bool) {
+    pub(crate) fn start_if_due(&mut self, profile: &Profile, is_store_down: bool) {
         if self.pending.is_some()
             || self.last_started_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL)
             || is_store_down && self.unconfirmed_since.is_none()
         {
             return;
         }
-        let write = move || !directories.iter().any(|d| write_durably(d).is_err_and(is_fault));
+        let profile = profile.clone();
+        let write = move || are_volumes_writable(&profile);
         if let Ok(thread) = std::thread::Builder::new().spawn(write) {
             (self.pending, self.last_started_at) = (Some(thread), Some(Instant::now()));
             self.unconfirmed_since = self.unconfirmed_since.or(self.last_started_at);
@@ -55,18 +61,23 @@ impl StorageProbe {
     }
 }
 
+fn are_volumes_writable(profile: &Profile) -> bool {
+    let fails_with = |directory: &Path, faults: &[Errno]| {
+        let errno = write_durably(directory).err().and_then(|error| error.raw_os_error());
+        errno.is_some_and(|errno| faults.contains(&Errno::from_raw(errno)))
+    };
+    let mut essential = profile.extra_storage.iter().chain([&profile.directory]);
+    let mut tablespaces =
+        profile.tablespace_links.iter().flat_map(fs::read_dir).flatten().flatten();
+    !essential.any(|directory| fails_with(directory, &[DEVICE_FAULTS, SPACE_FAULTS].concat()))
+        && !tablespaces.any(|link| fails_with(&link.path(), &DEVICE_FAULTS))
+}
+
 /// The file has no name, so that no backup or rewind meets it.
 fn write_durably(directory: &Path) -> io::Result<()> {
     let mut file = tempfile::tempfile_in(directory)?;
     file.write_all(b"tierce")?;
     file.sync_data()
-}
-
-/// Other errors, such as a missing directory, say nothing about the storage.
-#[expect(clippy::needless_pass_by_value, reason = "`is_err_and` passes it so")]
-fn is_fault(error: io::Error) -> bool {
-    let errno = error.raw_os_error().map(Errno::from_raw);
-    matches!(errno, Some(Errno::EIO | Errno::EROFS | Errno::ENOSPC | Errno::EDQUOT))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub(crate) async fn serve_worker(worker: Rc<Worker>, listener: Listener) -> Resu
         while requests.try_join_next().is_some() {}
         if let Ok(connection) = accepted {
             last_request_at = Instant::now();
-            requests.spawn_local(answer(Rc::clone(&worker), connection));
+            requests.spawn_local(handle_connection(Rc::clone(&worker), connection));
         } else if requests.is_empty()
             && (!worker.may_be_primary.get() || last_request_at.elapsed() > PRIMARY_IDLE_TIMEOUT)
         {
@@ -44,7 +44,7 @@ pub(crate) async fn serve_worker(worker: Rc<Worker>, listener: Listener) -> Resu
 }
 
 /// A client that hangs up cancels its action.
-async fn answer(worker: Rc<Worker>, mut connection: Connection) -> Option<()> {
+async fn handle_connection(worker: Rc<Worker>, mut connection: Connection) -> Option<()> {
     let request: Request = connection.receive().await.ok()?;
     let is_outdated = if request.may_replace_observer && request.action == Action::Observe {
         // An upgrade waits while the server is busy, because a successor could not connect.

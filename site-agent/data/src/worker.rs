@@ -75,6 +75,8 @@ pub(crate) struct Worker {
     silent_since: Cell<Option<Instant>>,
     /// When the latest demotion was issued, as time since boot.
     last_demotion_at: Cell<Duration>,
+    /// When that demotion times out, as time since boot. Zero after a later promotion.
+    demotion_deadline: Cell<Duration>,
 }
 
 impl Worker {
@@ -96,11 +98,13 @@ impl Worker {
             storage: RefCell::default(),
             silent_since: Cell::new(None),
             last_demotion_at: Cell::default(),
+            demotion_deadline: Cell::default(),
         }))
     }
 
     pub(crate) async fn execute(self: &Rc<Self>, request: &Request) -> Reply {
-        if request.action == Action::Demote(Urgency::Planned) && self.is_stalled() {
+        let is_planned_demotion = request.action == Action::Demote(Urgency::Planned);
+        if is_planned_demotion && !request.is_last_good_copy && self.is_stalled() {
             // Root answers `Stuck` with a kill, which loses what a store has only in memory (O3).
             let deadline =
                 Instant::now() + STUCK_DEMOTION_TIMEOUT.min(request.remaining_time() / 2);
@@ -127,6 +131,7 @@ impl Worker {
         let is_demotion = priority > Priority::Ordinary;
         if is_demotion {
             self.last_demotion_at.update(|last| last.max(request.issued_at));
+            self.demotion_deadline.set(request.deadline);
         }
         loop {
             match self.actions.run(priority, self.dispatch(request, deadline)).await {
@@ -163,6 +168,7 @@ impl Worker {
                 let is_newer = request.issued_at > self.last_demotion_at.get();
                 ensure!(is_newer && boottime() < request.deadline, "the request is out of date");
                 self.may_be_primary.set(true);
+                self.demotion_deadline.take();
                 driver.promote(*timeline).await?;
             }
             Action::Demote(urgency) => {
@@ -178,10 +184,27 @@ impl Worker {
         Ok(Response::Done)
     }
 
+    fn silence(&self) -> Duration {
+        self.silent_since.get().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// A server that does not even refuse would finish no write either.
     fn is_stalled(&self) -> bool {
-        let silence = self.silent_since.get().map_or(Duration::ZERO, |since| since.elapsed());
-        self.storage.borrow_mut().stall_time().max(silence) >= self.spec.stuck_timeout
+        self.storage.borrow_mut().stall_time().max(self.silence()) >= self.spec.stuck_timeout
+    }
+
+    /// Returns false if the server runs but can admit no client, as when it hangs in its shutdown.
+    async fn shows_life(&self, result: &Result<StoreObservation>) -> bool {
+        match result.as_ref().map(|observation| observation.role) {
+            Err(_) => !self.helper.runs_without_listener().await,
+            // Tierce's own demotion may take its whole timeout.
+            Ok(CopyRole::Primary | CopyRole::Unknown)
+                if self.may_be_primary.get() && boottime() >= self.demotion_deadline.get() =>
+            {
+                !self.driver.is_listener_blocked()
+            }
+            Ok(_) => true,
+        }
     }
 
     /// Each caller gets an observation that began after its request, as D6 needs.
@@ -195,8 +218,7 @@ impl Worker {
             };
             worker.silent_since.update(|since| since.or(Some(Instant::now())));
             if let Ok(result) = timeout(OBSERVATION_TIMEOUT, worker.driver.observe()).await {
-                // A server that hangs in its shutdown has closed its listeners, and serves nobody.
-                if result.is_ok() || !worker.helper.runs_without_listener().await {
+                if worker.shows_life(&result).await {
                     worker.silent_since.set(None);
                 }
                 let _ = sender.send(result);
@@ -211,16 +233,19 @@ impl Worker {
                 _ => Ok(StoreObservation { health: StoreHealth::Busy, ..Default::default() }),
             }
         };
-        let (role, reported) = result
-            .as_ref()
-            .map_or((CopyRole::Unknown, StoreHealth::Unknown), |seen| (seen.role, seen.health));
+        let (role, reported) = match &result {
+            Ok(observation) if self.silence() >= BUSY_AFTER => {
+                (observation.role, StoreHealth::Busy)
+            }
+            Ok(observation) => (observation.role, observation.health),
+            Err(_) => (CopyRole::Unknown, StoreHealth::Unknown),
+        };
         let health = classify(role, reported, self.is_stalled());
         self.last_health.set(health);
         if role != CopyRole::Unknown {
             self.may_be_primary.set(role == CopyRole::Primary);
         }
-        let volumes = [std::slice::from_ref(&self.profile.directory), &self.profile.extra_storage];
-        self.storage.borrow_mut().start_if_due(volumes.concat(), health == StoreHealth::Down);
+        self.storage.borrow_mut().start_if_due(&self.profile, health == StoreHealth::Down);
         let observation =
             if health == StoreHealth::Stuck { result.unwrap_or_default() } else { result? };
         Ok(StoreObservation { health, ..observation })

@@ -32,7 +32,7 @@ enum Step<'a> {
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum Obstacle<'a> {
+enum RestartPlanError<'a> {
     #[error("the ticket has no such copy")]
     NoCopy,
     #[error("the copy at {0} is the primary; omit --copy to restart all copies")]
@@ -50,32 +50,34 @@ enum Obstacle<'a> {
 fn plan_steps<'a>(
     ticket: &'a TicketView,
     args: &RestartArgs,
-) -> Result<Vec<Step<'a>>, Obstacle<'a>> {
+) -> Result<Vec<Step<'a>>, RestartPlanError<'a>> {
     let is_chosen = |copy: &&CopyView| args.copy.as_ref().is_none_or(|name| *name == copy.site);
     let copies = ticket.copies.iter().filter(is_chosen);
-    copies.clone().next().ok_or(Obstacle::NoCopy)?;
+    copies.clone().next().ok_or(RestartPlanError::NoCopy)?;
     if let Some(copy) = copies.clone().find(|copy| copy.maintenance == Maintenance::Paused) {
-        return Err(Obstacle::Paused(&copy.site));
+        return Err(RestartPlanError::Paused(&copy.site));
     }
     let (primaries, standbys): (Vec<_>, Vec<_>) =
         copies.clone().partition(|copy| copy.state == CopyState::Primary);
     let mut steps: Vec<_> = standbys.iter().map(|copy| Step::Restart(&copy.site)).collect();
     let Some(primary) = primaries.first() else { return Ok(steps) };
     if args.copy.is_some() {
-        return Err(Obstacle::Primary(&primary.site));
+        return Err(RestartPlanError::Primary(&primary.site));
     }
     if let Some(copy) = standbys.iter().find(|copy| !is_following(copy)) {
-        return Err(Obstacle::NotFollowing(&copy.site));
+        return Err(RestartPlanError::NotFollowing(&copy.site));
     }
-    let home = site_of(&primary.site);
+    let original_site = site_of(&primary.site);
     let can_serve = |site: &&str| {
-        *site != home && ticket.grant_blockers.get(*site).is_none_or(String::is_empty)
+        *site != original_site && ticket.grant_blockers.get(*site).is_none_or(String::is_empty)
     };
     let mut sites = standbys.iter().map(|copy| site_of(&copy.site));
-    let away = sites.find(can_serve).ok_or(Obstacle::NoOtherSite)?;
-    steps.push(Step::MoveTo(away));
-    steps.extend(copies.filter(|copy| copy.site != away).map(|copy| Step::Restart(&copy.site)));
-    steps.extend((!args.one_way).then_some(Step::MoveTo(home)));
+    let interim_site = sites.find(can_serve).ok_or(RestartPlanError::NoOtherSite)?;
+    steps.push(Step::MoveTo(interim_site));
+    steps.extend(
+        copies.filter(|copy| copy.site != interim_site).map(|copy| Step::Restart(&copy.site)),
+    );
+    steps.extend((!args.one_way).then_some(Step::MoveTo(original_site)));
     Ok(steps)
 }
 
@@ -148,11 +150,11 @@ mod tests {
         let all = [Restart("a.2"), Restart("b"), MoveTo("b"), Restart("a.1"), Restart("a.2")];
         for (states, copy, expected) in [
             (&[Primary, Standby, Standby][..], None, Ok(all.into())),
-            (&[Primary, Standby, Lagging], None, Err(Obstacle::NotFollowing("b"))),
+            (&[Primary, Standby, Lagging], None, Err(RestartPlanError::NotFollowing("b"))),
             (&[Primary, Standby, Lagging], Some("b"), Ok(vec![Restart("b")])),
-            (&[Primary, Standby], None, Err(Obstacle::NoOtherSite)),
-            (&[Primary, Standby], Some("a.1"), Err(Obstacle::Primary("a.1"))),
-            (&[Primary, Standby], Some("c"), Err(Obstacle::NoCopy)),
+            (&[Primary, Standby], None, Err(RestartPlanError::NoOtherSite)),
+            (&[Primary, Standby], Some("a.1"), Err(RestartPlanError::Primary("a.1"))),
+            (&[Primary, Standby], Some("c"), Err(RestartPlanError::NoCopy)),
             (&[Standby, Standby], None, Ok(vec![Restart("a.1"), Restart("a.2")])),
         ] {
             let copies = ["a.1", "a.2", "b"].into_iter().zip(states).map(|(name, &state)| {

@@ -251,6 +251,7 @@ impl Setup<'_> {
             params,
             local_copy: self.local.clone(),
             hosts: token.hosts.clone(),
+            source_sites: token.sites.clone(),
             is_source: self.local == token.source,
             password: token.password.clone(),
             apply,

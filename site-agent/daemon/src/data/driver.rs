@@ -45,6 +45,19 @@ pub(crate) struct DataDriver {
     pub(super) registry_key: Option<ContainmentKey>,
     /// Exists while the copy is a paused primary. The monitors cannot read the ledger.
     pub(super) pause_marker: PathBuf,
+    /// Exists while the copy is a primary without a usable standby.
+    pub(super) last_copy_marker: PathBuf,
+}
+
+fn set_marker(path: &Path, should_exist: bool) {
+    let result = match (should_exist, path.exists()) {
+        (true, false) => std::fs::write(path, ""),
+        (false, true) => std::fs::remove_file(path),
+        _ => Ok(()),
+    };
+    if let Err(error) = result {
+        tracing::warn!(%error, path = %path.display(), "cannot update a copy's marker file");
+    }
 }
 
 impl DataDriver {
@@ -83,6 +96,7 @@ impl DataDriver {
             tag,
             executor_settings: Some(settings),
             registry_key,
+            last_copy_marker: pause_marker.with_extension("last-copy"),
             pause_marker,
         }
     }
@@ -94,14 +108,11 @@ impl DataDriver {
     }
 
     pub(crate) fn set_primary_paused(&self, is_paused: bool) {
-        let result = match (is_paused, self.pause_marker.exists()) {
-            (true, false) => std::fs::write(&self.pause_marker, ""),
-            (false, true) => std::fs::remove_file(&self.pause_marker),
-            _ => Ok(()),
-        };
-        if let Err(error) = result {
-            tracing::warn!(%error, "cannot tell the monitor whether the primary is paused");
-        }
+        set_marker(&self.pause_marker, is_paused);
+    }
+
+    pub(crate) fn set_last_good_copy(&self, is_last: bool) {
+        set_marker(&self.last_copy_marker, is_last && !self.is_script());
     }
 
     pub(super) fn is_script(&self) -> bool {

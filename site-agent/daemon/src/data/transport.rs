@@ -24,7 +24,9 @@ fn may_start_server(action: &Action) -> bool {
 
 impl DataDriver {
     pub(super) fn request(&self, action: Action, time_limit: Duration) -> Request {
-        Request::new(self.store.clone(), action, time_limit)
+        let is_last_good_copy =
+            matches!(action, Action::Demote(_)) && self.last_copy_marker.exists();
+        Request { is_last_good_copy, ..Request::new(self.store.clone(), action, time_limit) }
     }
 
     pub(super) async fn call(
@@ -45,7 +47,7 @@ impl DataDriver {
             // have been frozen itself, so the observer gets a second chance.
             if request.may_replace_observer {
                 let retry = self.request(Action::Observe, time_limit);
-                if timeout(time_limit, self.ask_observer(&retry)).await.is_err() {
+                if timeout(time_limit, self.call_observer(&retry)).await.is_err() {
                     self.kill_observer().await;
                 }
             }
@@ -60,10 +62,10 @@ impl DataDriver {
             Action::Rewind { .. } | Action::Seed(_) => self.kill_observer().await,
             Action::Start | Action::Restart | Action::Check | Action::Snapshot(_) => {}
             _ => {
-                let mut reply = self.ask_observer(request).await;
+                let mut reply = self.call_observer(request).await;
                 if reply.is_none() && request.may_replace_observer {
                     self.replace_observer().await?;
-                    reply = self.ask_observer(request).await;
+                    reply = self.call_observer(request).await;
                 }
                 if let Some(reply) = reply {
                     return Ok(reply);
@@ -85,7 +87,7 @@ impl DataDriver {
     }
 
     /// Returns `None` if another process should take the request.
-    async fn ask_observer(&self, request: &Request) -> Option<Reply> {
+    async fn call_observer(&self, request: &Request) -> Option<Reply> {
         let socket = self.observer_socket.as_ref()?;
         let socket =
             if request.action.needs_root() { helper_socket(socket) } else { socket.clone() };

@@ -18,10 +18,10 @@ use crate::tools::blocking;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum HelperRequest {
-    /// Lists the server's processes in a data directory. With `any`, one of them is enough.
+    /// Lists the server's processes in a data directory.
     FindServer {
         directory: PathBuf,
-        any: bool,
+        first_match_only: bool,
     },
     /// Answers true if the server has a process, but no listening socket.
     CheckListeners,
@@ -118,7 +118,11 @@ impl HelperClient {
     ///
     /// Fails if `/proc` cannot be read.
     pub async fn server_pids(&self, directory: &Path) -> Result<Vec<i32>> {
-        self.call(HelperRequest::FindServer { directory: directory.into(), any: false }).await
+        self.call(HelperRequest::FindServer {
+            directory: directory.into(),
+            first_match_only: false,
+        })
+        .await
     }
 
     /// Unlike `server_pids`, this does not search `/proc` while a known process lives.
@@ -127,7 +131,8 @@ impl HelperClient {
     ///
     /// Fails if `/proc` cannot be read.
     pub async fn is_running(&self, directory: &Path) -> Result<bool> {
-        let request = HelperRequest::FindServer { directory: directory.into(), any: true };
+        let request =
+            HelperRequest::FindServer { directory: directory.into(), first_match_only: true };
         Ok(!self.call::<Vec<i32>>(request).await?.is_empty())
     }
 

@@ -51,6 +51,12 @@ pub trait Driver {
     /// refuses the driver is busy, which is not an error (O1). The worker detects a stuck store.
     async fn observe(&self) -> Result<StoreObservation>;
 
+    /// Returns true if the server runs but cannot admit a client, although a kept connection may
+    /// still answer. The worker treats that like silence. Must not wait for the server.
+    fn is_listener_blocked(&self) -> bool {
+        false
+    }
+
     /// Lists what cannot work in this set-up. Changes nothing, and accepts a stopped store.
     async fn check(&self) -> Result<Vec<String>> {
         Ok(Vec::new())

@@ -13,6 +13,9 @@ pub struct Profile {
     pub directory: PathBuf,
     /// Directories on other volumes that commits need, such as `pg_wal`. Links are followed.
     pub extra_storage: Vec<PathBuf>,
+    /// A directory with links to further volumes. One of them that is merely full is no fault,
+    /// because it may hold only a query's temporary files.
+    pub tablespace_links: Option<PathBuf>,
     /// The names of the server's processes, as in `/proc/PID/comm`.
     pub process_names: &'static [&'static str],
     /// The text before the data directory in the server's arguments, such as `--datadir=`.

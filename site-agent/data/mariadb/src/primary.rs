@@ -9,7 +9,7 @@ use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, Result, ensure};
 use tokio::time::timeout;
 
-use crate::session::{Session, quote};
+use crate::session::{DRIVER_USER, Session, quote};
 use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
 use crate::tools::RemoteServer;
 use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
@@ -19,9 +19,15 @@ const RELEASE_LOCK: &str = "do release_lock('tierce')";
 const LOG_SENDERS: &str = "command = 'Binlog Dump'";
 pub(crate) const DISABLE_SEMI_SYNC: &str = "set global rpl_semi_sync_master_enabled = 0";
 
+/// Any account can take a user lock, so this ends the sessions of others that hold or await it.
 async fn acquire_lock(session: &mut Session) -> Result<()> {
-    let answer = session.run(&["select get_lock('tierce', 3600) acquired"]).await?;
-    ensure!(answer.flag("acquired")?, "another session holds the lock `tierce`");
+    let intruders = format!(
+        "user <> {DRIVER_USER}
+        and (id = is_used_lock('tierce') or state = 'User lock' and info like '%tierce%')"
+    );
+    while !session.run(&["select get_lock('tierce', 0.2) acquired"]).await?.flag("acquired")? {
+        session.kill_sessions(&intruders).await?;
+    }
     Ok(())
 }
 

@@ -18,6 +18,7 @@ pub(crate) const SESSION_SETTINGS: &str = "set max_statement_time = 0, tx_read_o
 
 pub(crate) const OTHER_SESSIONS: &str =
     "information_schema.processlist where id <> connection_id()";
+pub(crate) const DRIVER_USER: &str = "substring_index(current_user(), '@', 1)";
 pub(crate) const AWAITS_STANDBY: &str = "state like 'Waiting for semi-sync ACK%'";
 
 /// Selects why a dump would not be a true copy.
@@ -175,13 +176,14 @@ impl Session {
         let sessions = format!(
             "select count(if(state = 'Commit' or {AWAITS_STANDBY}, 1, null)) committing,
                 count(if(state like 'Master has sent all binlog%', 1, null)) caught_up,
-                max(if({AWAITS_STANDBY} and time >= 5, query_id, null)) overdue
+                max(if({AWAITS_STANDBY} and time >= 5, query_id, null)) overdue,
+                count(if(user = {DRIVER_USER} and id = is_used_lock('tierce'), 1, null)) locked
             from {OTHER_SESSIONS}"
         );
         let queries = [
             "show all slaves status",
             "select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
-                is_used_lock('tierce') is not null locked, @@log_bin_basename log,
+                @@log_bin_basename log,
                 @@global.gtid_domain_id domain, @@max_connections max_connections,
                 concat(@@replicate_do_db, @@replicate_ignore_db, @@replicate_do_table,
                     @@replicate_ignore_table, @@replicate_wild_do_table,

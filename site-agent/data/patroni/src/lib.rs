@@ -334,6 +334,10 @@ impl Driver for Patroni {
         })
     }
 
+    fn is_listener_blocked(&self) -> bool {
+        self.server().is_postmaster_blocked()
+    }
+
     async fn check(&self) -> Result<Vec<String>> {
         let mut problems = self.file_problems();
         let addresses = self.spec.addresses.values();

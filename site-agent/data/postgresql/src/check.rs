@@ -11,22 +11,19 @@ use crate::{Postgresql, rejoin};
 const MIN_VERSION: u32 = 14;
 pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on, or a promotion fails";
 
-pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usize) -> Vec<String> {
+fn applicable<const N: usize>(rules: [(bool, &str); N]) -> impl Iterator<Item = String> {
+    rules.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+}
+
+/// Lists the settings that a running server hides until its next change of role.
+pub(crate) fn find_latent_problems(settings: &Configuration) -> Vec<String> {
     let is_set = |name: &str| settings.get(name).is_some_and(|value| !value.is_empty());
-    let is_off = |name| settings.flag(name) == Some(false);
     let targets = ["", "_lsn", "_name", "_time", "_xid"];
-    let delay = settings.get("recovery_min_apply_delay").unwrap_or_default();
-    let rules = [
+    applicable([
         (settings.get("wal_level") == Some("minimal"), "wal_level must be replica or logical"),
-        (is_off("full_page_writes"), "full_page_writes must be on, or a rewind fails"),
-        (is_off("allow_alter_system"), NEEDS_ALTER_SYSTEM),
         (
-            settings.get("unix_socket_directories") == Some(""),
-            "unix_socket_directories must not be empty, because Tierce logs in there",
-        ),
-        (
-            delay.contains(|digit| matches!(digit, '1'..='9')),
-            "recovery_min_apply_delay would delay a failover, so Tierce overrides it; remove it",
+            settings.flag("full_page_writes") == Some(false),
+            "full_page_writes must be on, or a rewind fails",
         ),
         (
             targets.iter().any(|kind| is_set(&format!("recovery_target{kind}"))),
@@ -40,12 +37,26 @@ pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usiz
             is_set("archive_library") && settings.flag("archive_mode") == Some(true),
             "a former primary cannot run archive_library; set archive_mode = always",
         ),
-    ];
-    let mut problems: Vec<_> = rules
-        .into_iter()
-        .filter(|(applies, _)| *applies)
-        .map(|(_, text)| text.to_owned())
-        .collect();
+    ])
+    .collect()
+}
+
+pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usize) -> Vec<String> {
+    let is_off = |name| settings.flag(name) == Some(false);
+    let delay = settings.get("recovery_min_apply_delay").unwrap_or_default();
+    let mut problems = find_latent_problems(settings);
+    problems.extend(applicable([
+        (is_off("fsync"), "fsync must be on, or a loss of power loses acknowledged writes"),
+        (is_off("allow_alter_system"), NEEDS_ALTER_SYSTEM),
+        (
+            settings.get("unix_socket_directories") == Some(""),
+            "unix_socket_directories must not be empty, because Tierce logs in there",
+        ),
+        (
+            delay.contains(|digit| matches!(digit, '1'..='9')),
+            "recovery_min_apply_delay would delay a failover, so Tierce overrides it; remove it",
+        ),
+    ]));
     // Each other copy has a slot, and takes a second one while it is seeded.
     for (name, required) in [
         ("max_wal_senders", required_wal_senders(other_copies)),

@@ -144,6 +144,10 @@ impl Driver for Postgresql {
         Ok(observation)
     }
 
+    fn is_listener_blocked(&self) -> bool {
+        self.server.is_postmaster_blocked()
+    }
+
     async fn check(&self) -> Result<Vec<String>> {
         self.find_problems().await
     }

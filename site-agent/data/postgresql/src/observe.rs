@@ -12,7 +12,7 @@ use tierce_ticket::ids::CopyName;
 use crate::control::PostmasterStatus;
 use crate::rejoin;
 use crate::server::{LocalServer, available_bytes};
-use crate::session::{Refused, Session, SessionKind};
+use crate::session::{ConnectionRefused, Session, SessionKind};
 use crate::synchronous::parse_names;
 
 /// The result of `status.sql`. Offsets count bytes of the log.
@@ -193,7 +193,7 @@ impl StatusReader {
             self.wal_sender.take();
         }
         let mut result = self.query(server).await;
-        if result.as_ref().is_err_and(|error| !error.is::<Refused>()) {
+        if result.as_ref().is_err_and(|error| !error.is::<ConnectionRefused>()) {
             // The server may have ended the kept session.
             result = self.query(server).await;
         }
@@ -208,7 +208,7 @@ impl StatusReader {
                 Ok(observation)
             }
             Err(_) if !server.is_running().await? => Ok(with_role(CopyRole::Stopped)),
-            Err(error) if error.is::<Refused>() => {
+            Err(error) if error.is::<ConnectionRefused>() => {
                 Ok(StoreObservation { health: StoreHealth::Busy, ..with_role(CopyRole::Unknown) })
             }
             Err(_) if server.lock_file().is_none() && server.is_marked_standby() => {

@@ -11,6 +11,7 @@ use tierce_ticket::data::{StandbyName, WarningKind};
 use tierce_ticket::ids::CopyName;
 use tokio::time::timeout;
 
+use crate::check::{NEEDS_ALTER_SYSTEM, find_latent_problems};
 use crate::observe::ServerStatus;
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
@@ -61,12 +62,13 @@ impl Postgresql {
         let obstacle = Some(settings)
             .filter(|text| !text.is_empty())
             .or(local)
-            .or_else(|| is_locked.then(|| crate::check::NEEDS_ALTER_SYSTEM.to_owned()));
+            .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()));
 
         let directory = self.server.directory.clone();
         let layout = blocking(move || Ok(rejoin::layout_problems(&directory).pop())).await?;
+        let latent = find_latent_problems(&self.operator_configuration()?).pop();
         self.set_warning(WarningKind::Promotion, obstacle);
-        self.set_warning(WarningKind::Other, remote.or(layout));
+        self.set_warning(WarningKind::Other, remote.or(layout).or(latent));
         Ok(())
     }
 

@@ -9,9 +9,9 @@ use tierce_driver_api::tools::{Account, blocking, run, sibling, write_file};
 use tierce_driver_api::{Context as _, HelperClient, Profile, Result, StoreSpec};
 
 use crate::conf_file::{self, AUTO_CONF};
-use crate::control::{ControlData, LockFile};
+use crate::control::{ControlData, LockFile, PostmasterStatus};
 use crate::lsn::history_file;
-use crate::session::{Refused, Session, SessionKind};
+use crate::session::{ConnectionRefused, Session, SessionKind};
 
 /// `synchronous_standby_names` at a standby. After a promotion by hand, no commit is acknowledged.
 pub const NO_TICKET: &str = "FIRST 1 (\"no-ticket\")";
@@ -42,6 +42,7 @@ impl LocalServer {
         Ok(Profile {
             user: spec.param("user").unwrap_or("postgres").to_owned(),
             extra_storage: vec![directory.join("pg_wal")],
+            tablespace_links: Some(directory.join("pg_tblspc")),
             directory,
             process_names: &["postgres", "postmaster"],
             directory_option: "-D ",
@@ -102,10 +103,23 @@ impl LocalServer {
         self.helper.is_running(&self.directory).await
     }
 
+    /// Returns true if the postmaster shuts down, is stopped by a signal, or waits for a disk. A
+    /// login would tell that too, but it starts a process.
+    pub fn is_postmaster_blocked(&self) -> bool {
+        self.lock_file().is_some_and(|lock| {
+            let stat = fs::read_to_string(format!("/proc/{}/stat", lock.pid)).unwrap_or_default();
+            stat.rsplit_once(") ").is_some_and(|(_, fields)| {
+                lock.status == PostmasterStatus::Stopping || fields.starts_with(['T', 't', 'D'])
+            })
+        })
+    }
+
     /// Logs in as a WAL sender if `max_connections` is used up.
     pub async fn connect(&self) -> Result<Session> {
         match self.connect_as(SessionKind::Ordinary).await {
-            Err(error) if error.is::<Refused>() => self.connect_as(SessionKind::WalSender).await,
+            Err(error) if error.is::<ConnectionRefused>() => {
+                self.connect_as(SessionKind::WalSender).await
+            }
             result => result,
         }
     }

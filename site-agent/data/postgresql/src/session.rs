@@ -56,7 +56,7 @@ pub fn quote_literal(text: &str) -> String {
 /// The server has not taken a connection, for a reason that can pass by itself.
 #[derive(Debug, thiserror::Error)]
 #[error("PostgreSQL takes no connection: {0}")]
-pub struct Refused(pub(crate) String);
+pub struct ConnectionRefused(pub(crate) String);
 
 /// The server does not admit this user.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +89,7 @@ impl Session {
             path[0] = 0;
         }
         let socket = UnixStream::connect(std::ffi::OsStr::from_bytes(&path)).await;
-        let socket = socket.map_err(|error| Refused(error.to_string()))?;
+        let socket = socket.map_err(|error| ConnectionRefused(error.to_string()))?;
         let (stream, relayed) = duplex(1 << 16);
         tokio::spawn(relay(relayed, socket, kind));
         let mut config = Config::new();
@@ -97,13 +97,13 @@ impl Session {
         config.options(format!("{} {SUPERUSER_OPTIONS}", session_options(server)));
         config.ssl_mode(tokio_postgres::config::SslMode::Disable);
         let login = timeout(LOGIN_TIMEOUT, config.connect_raw(stream, NoTls)).await;
-        let login = login.map_err(|_| Refused("it does not answer".to_owned()))?;
+        let login = login.map_err(|_| ConnectionRefused("it does not answer".to_owned()))?;
         let (client, connection) = login.map_err(|error| {
             // 53 is "insufficient resources", and 57 is "operator intervention". 25 has
             // `transaction_timeout`, which can end a slow login before the options apply.
             let class = error.code().and_then(|code| code.code().get(..2));
             if error.is_closed() || matches!(class, Some("25" | "53" | "57")) {
-                Refused(describe(error).to_string()).into()
+                ConnectionRefused(describe(error).to_string()).into()
             } else {
                 describe(error).context(LoginRejected(user.clone()))
             }

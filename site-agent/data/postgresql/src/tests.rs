@@ -16,6 +16,7 @@ use crate::fork_segment::parse_last_fork;
 use crate::lsn::Lsn;
 use crate::observe::{ServerStatus, WalSender};
 use crate::readiness::parse_rejection;
+use crate::session::parse_column;
 use crate::shutdown::ShutdownWork;
 use crate::slots::SlotRole::{DetachedStandby, Primary, StreamingStandby};
 use crate::slots::{Slot, SlotChange, SlotPolicy, awaited_slots, slot_name};
@@ -225,6 +226,7 @@ fn check_refuses_settings_that_break_a_failover() {
     for text in [
         "wal_level minimal",
         "full_page_writes false",
+        "fsync off",
         "allow_alter_system off",
         "unix_socket_directories ''",
         "recovery_min_apply_delay 1h",
@@ -294,7 +296,7 @@ fn fuzzed_answers_cause_no_panic_and_survive_quoting() {
             let slots: Vec<Slot> = serde_json::from_str(&text).unwrap_or_default();
             awaited_slots(&text, &slots, &BTreeSet::new());
             let _ = (parse_last_fork(&text), timelines_to_check(9, &text));
-            let _ = (first_error(&text), parse_rejection(&text));
+            let _ = (first_error(&text), parse_rejection(&text), parse_column::<u32>(&[&text], 0));
             let line = format_line("a", &text);
             assert_eq!((line.lines().count(), parse_line(&line)), (1, Some(("a".into(), text))));
         }

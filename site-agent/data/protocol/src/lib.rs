@@ -154,13 +154,22 @@ pub struct Request {
     pub issued_at: Duration,
     /// The caller starts a new observer if this one is missing, hangs or is outdated.
     pub may_replace_observer: bool,
+    /// No other copy has the data, so a planned demotion waits even for a stuck server (O3).
+    pub is_last_good_copy: bool,
 }
 
 impl Request {
     pub fn new(store: StoreSpec, action: Action, time_limit: Duration) -> Self {
         let issued_at = boottime();
         let deadline = issued_at.saturating_add(time_limit);
-        Self { store, action, deadline, issued_at, may_replace_observer: false }
+        Self {
+            store,
+            action,
+            deadline,
+            issued_at,
+            may_replace_observer: false,
+            is_last_good_copy: false,
+        }
     }
 
     pub fn remaining_time(&self) -> Duration {

@@ -16,6 +16,8 @@ pub struct SetupRequest {
     pub local_copy: String,
     /// The host name or IP address of each copy, without a port.
     pub hosts: BTreeMap<String, String>,
+    /// The `sites` of the source's plan. Empty while the source makes that plan.
+    pub source_sites: BTreeMap<String, String>,
     /// This machine has the data, and the others copy it.
     pub is_source: bool,
     /// Hexadecimal, and equal on all machines.

@@ -63,18 +63,18 @@ impl Helper {
         loop {
             let mut line = String::new();
             stream.by_ref().take(MAX_MESSAGE_BYTES as u64).read_line(&mut line).ok()?;
-            let reply = self.answer(serde_json::from_str(&line).ok()?, &mut known_pid);
+            let reply = self.handle_request(serde_json::from_str(&line).ok()?, &mut known_pid);
             let reply = serde_json::to_string(&reply.map_err(|error| format!("{error:#}"))).ok()?;
             stream.get_mut().write_all((reply + "\n").as_bytes()).ok()?;
         }
     }
 
-    fn answer(&self, request: HelperRequest, known_pid: &mut Option<i32>) -> Result<Value> {
+    fn handle_request(&self, request: HelperRequest, known_pid: &mut Option<i32>) -> Result<Value> {
         Ok(match request {
-            HelperRequest::FindServer { directory, any } => {
+            HelperRequest::FindServer { directory, first_match_only } => {
                 ensure!(self.is_store_path(&directory), "it is not a directory of this store");
                 let matcher = ServerMatcher::new(self, &directory);
-                let pids = match known_pid.filter(|pid| any && matcher.matches(*pid)) {
+                let pids = match known_pid.filter(|pid| first_match_only && matcher.matches(*pid)) {
                     Some(pid) => vec![pid],
                     None => matcher.find_all()?,
                 };

@@ -68,6 +68,33 @@ fn a_primary_on_frozen_storage_hands_over_without_loss() {
 }
 
 #[test]
+#[ignore = "a minute"]
+fn hung_postmaster_and_broken_tablespace_move_the_ticket() {
+    let settings = "max-loss = \"0\"\nrejoin = \"rewind\"\nstuck-timeout = \"5s\"";
+    let Some(scenario) = ReplicationScenario::start("postgresql", settings) else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, CopyState::Synchronous]);
+    scenario.set_system(PARIS, "full_page_writes", "off");
+    scenario.wait_for_status_text(ROME, "full_page_writes must be on");
+    scenario.set_system(PARIS, "full_page_writes", "on");
+    let mount = "mkdir /run/space && mount -t tmpfs -o mode=700 none /run/space &&
+        chown postgres: /run/space";
+    for site in [PARIS, ROME] {
+        scenario.run_shell(site, mount).unwrap();
+    }
+    scenario.run_database_statement(PARIS, "create tablespace space location '/run/space'");
+    scenario.wait_for_copy_states(PARIS, [Primary, CopyState::Synchronous]);
+
+    // The observer's session still answers, but no client can log in.
+    scenario.run_shell(PARIS, "kill -STOP $(head -n 1 $DATA/postmaster.pid)").unwrap();
+    scenario.wait_for_acked_writes(ROME);
+    scenario.wait_for_copy_states(ROME, [CopyState::Synchronous, Primary]);
+
+    scenario.run_shell(ROME, "mount -o remount,ro /run/space").unwrap();
+    scenario.wait_for_acked_writes(PARIS);
+    assert_eq!(scenario.count_lost_writes(PARIS), 0);
+}
+
+#[test]
 fn redis_in_shared_cgroup_is_muted() {
     let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
         return;

@@ -199,6 +199,9 @@ fn assert_busy_primary_moves_without_restart(scenario: &ReplicationScenario) {
     let pid = || scenario.run_shell(PARIS, "cat $DATA/*.pid").unwrap();
     let before = pid();
     scenario.run_database_statement(PARIS, "set global sync_binlog = 0");
+    for site in [PARIS, ROME] {
+        scenario.run_script_action(site, &["take_lock"]).unwrap();
+    }
     scenario.run_script_action(PARIS, &["crowd"]).unwrap();
     scenario.wait_for_status_text(PARIS, "busy");
     scenario.wait_for_acked_writes(PARIS);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use tierce_api::control::CopyState::{Diverged, Lagging, Primary, Standby};
+use tierce_api::control::CopyState::{self, Diverged, Lagging, Primary, Standby};
 use tierce_rig::data_store::{PARIS, ROME};
 
 use super::ReplicationScenario;
@@ -153,6 +153,25 @@ fn unobservable_primary_is_replaced_only_if_it_admits_nobody() {
     });
     assert!(scenario.run_database_statement(ROME, "set late 1").contains("READONLY"));
     assert_eq!(scenario.run_shell(ROME, "cat $DATA.pid").unwrap(), pid);
+}
+
+#[test]
+#[ignore = "half a minute"]
+fn revoke_waits_for_a_stuck_primary_that_has_the_only_copy() {
+    let settings = "max-loss = \"about 1MiB\"\nstuck-timeout = \"3s\"";
+    let Some(mut scenario) = ReplicationScenario::start("redis", settings) else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.cluster.power_off(ROME);
+    scenario.wait_for_copy_states(PARIS, [Primary, CopyState::Unknown]);
+    scenario.run_database_statement(PARIS, "set unsaved 1");
+    scenario.run_shell(PARIS, "kill -STOP $(cat $DATA.pid)").unwrap();
+    scenario.wait_for_status_text(PARIS, "is stuck");
+    let thaw = "setsid -f sh -c 'sleep 5; kill -CONT $(cat $DATA.pid)' >/dev/null 2>&1";
+    scenario.run_shell(PARIS, thaw).unwrap();
+    scenario.run_tierce_checked(PARIS, "tickets revoke db");
+    scenario.wait_until(PARIS, "the server still has the key", || {
+        scenario.run_script_action(PARIS, &["run", "get unsaved"]).ok().filter(|v| v == "1\n")
+    });
 }
 
 #[test]

@@ -15,8 +15,6 @@ use tierce_driver_api::tools::Account;
 use self::installation::{Change, Installation, plan_file, read_or_empty};
 pub use self::upgrade::upgrade;
 
-const DEFAULT_PORT: u16 = 5432;
-
 /// Plans the set-up, and carries it out if the request says so. The source keeps serving.
 ///
 /// # Errors
@@ -26,17 +24,22 @@ const DEFAULT_PORT: u16 = 5432;
 pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
     let account = assume_user(&request.params)?;
     let local = Installation::find(&request.params)?;
-    let (mut changes, mut port) = (Vec::new(), DEFAULT_PORT);
-    if request.is_source || local.has_separate_config() {
-        port = local.setting("port").await?.parse().context("the port is not a number")?;
+    let mut changes = Vec::new();
+    let port = if request.is_source || local.has_separate_config() {
         changes = plan_access(&local, request).await?;
         local.check(request.hosts.keys().filter(|copy| **copy != request.local_copy)).await?;
-    }
+        local.setting("port").await?
+    } else {
+        // The configuration comes with the seed.
+        let words = request.source_sites.values().flat_map(|conninfo| conninfo.split(' '));
+        let mut ports = words.filter_map(|word| word.strip_prefix("port="));
+        ports.next().context("the token names no port")?.to_owned()
+    };
+    let port: u16 = port.parse().context("the port is not a number")?;
     let path = account.home.join(".pgpass");
-    // A standby whose configuration comes with the seed does not know the port yet.
-    let ports = if local.has_separate_config() { port.to_string() } else { "*".to_owned() };
+    // With any port, the line would hide the password of another server on these hosts.
     let entry = |host: &String| {
-        format!("{}:{ports}:*:tierce:{}", host.replace(':', "\\:"), request.password)
+        format!("{}:{port}:*:tierce:{}", host.replace(':', "\\:"), request.password)
     };
     let content = prepend_lines(request.hosts.values().map(entry), &read_or_empty(&path)?);
     changes.extend(plan_file(path, content, "store the password of the role `tierce`")?);

@@ -15,6 +15,11 @@ impl CopyTask {
         let is_standing_by = snapshot.phase == RunPhase::Stopped;
         if snapshot.phase != RunPhase::Probing {
             driver.set_primary_paused(data.is_paused(&copy) && !is_standing_by);
+            let has_good_standby = snapshot.facts.live_copies.iter().any(|other| {
+                *other != copy
+                    && data.reported_lineage(other).is_some_and(|lineage| !lineage.is_diverged())
+            });
+            driver.set_last_good_copy(!has_good_standby && !is_standing_by);
         }
         if data.maintenance(&copy) != Maintenance::Restarting {
             self.restart_result = None;

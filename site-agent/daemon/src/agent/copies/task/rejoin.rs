@@ -41,11 +41,11 @@ impl CopyTask {
                 return Err(CopyError::IsPrimary);
             }
             context.live_primary().ok_or(CopyError::NoLivePrimary)?;
-            let within = matches!(
+            let is_prefix = matches!(
                 context.replication_state.reported_lineage(context.local_copy),
                 Some(Lineage::Prefix { .. })
             );
-            if context.intent != ServiceIntent::StandBy || within && observation.streaming {
+            if context.intent != ServiceIntent::StandBy || is_prefix && observation.streaming {
                 return Err(CopyError::InUseAndNotDiverged);
             }
             context.rejoin_step(method).ok_or(CopyError::NoForkToRewindTo)

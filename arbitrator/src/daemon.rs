@@ -303,6 +303,8 @@ fn run_with_resources(
         let host = Host::start(options)?;
         // Under systemd this fails, and the unit sets the limit instead.
         let _ = tierce_sys::priority::allow_realtime_without_root();
+        // Without it, only paging can delay a vote. So a container with a low limit still starts.
+        let _ = tierce_sys::priority::lock_program_in_memory();
         hardening_steps.push(drop_privileges(run_as_user.as_ref())?);
         let trace = TraceOptions {
             dump_dir: Some(data.recorder_dumps_dir()),

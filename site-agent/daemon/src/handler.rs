@@ -11,6 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tierce_sys::process::{CaptureLimit, ProgramRunner, Termination};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{MAX_HANDLER_OUTPUT_BYTES, MAX_HANDLER_PROGRAMS};
@@ -58,7 +59,13 @@ pub(crate) async fn run_handler(
         return Err(HandlerError::NoProgram);
     };
     let mut output = String::new();
-    for program in list_handler_programs(Path::new(program))? {
+    // The path may be on a file system that hangs.
+    let path = PathBuf::from(program);
+    let listing = timeout_at(deadline, spawn_blocking(move || list_handler_programs(&path))).await;
+    let Ok(Ok(programs)) = listing else {
+        return Err(HandlerError::Timeout(program.into(), timeout));
+    };
+    for program in programs? {
         output = match timeout_at(deadline, run_program(Command::new(&program), arguments, &env))
             .await
         {

@@ -2,6 +2,9 @@
 
 use crate::limits::{HEAP_TRIM_INTERVAL, MAX_MALLOC_ARENAS, MMAP_THRESHOLD_BYTES};
 
+const HEAP_GROWTH_PAGES: u64 = 256;
+const TRIMS_AFTER_GROWTH: u32 = 3;
+
 /// Tunes glibc's allocator for this process. With 1,000 tickets, that saves 7 of 33 MB.
 ///
 /// A fixed mmap threshold makes large blocks always come from the kernel and return to it. By
@@ -28,13 +31,31 @@ pub(crate) fn tune_allocator() {}
 /// Returns free pages to the system, for as long as the agent runs. Reading a large configuration
 /// or granting many tickets leaves holes in the heap, and glibc on its own releases only the top of
 /// the heap.
-pub(crate) async fn trim_periodically() {
+///
+/// A trim waits for the lock of each arena, which a preempted thread may hold. So the agent trims
+/// only for a while after its memory has grown.
+pub(crate) async fn trim_after_growth() {
+    let (mut trimmed_pages, mut remaining_trims) = (0, 0u32);
     loop {
         tokio::time::sleep(HEAP_TRIM_INTERVAL).await;
-        #[cfg(target_env = "gnu")]
-        // SAFETY: malloc_trim touches only free blocks, under the allocator's own locks.
-        unsafe {
-            libc::malloc_trim(0);
+        if anonymous_pages().is_some_and(|pages| pages > trimmed_pages + HEAP_GROWTH_PAGES) {
+            remaining_trims = TRIMS_AFTER_GROWTH;
+        }
+        if remaining_trims > 0 {
+            #[cfg(target_env = "gnu")]
+            // SAFETY: malloc_trim touches only free blocks, under the allocator's own locks.
+            unsafe {
+                libc::malloc_trim(0);
+            }
+            (trimmed_pages, remaining_trims) =
+                (anonymous_pages().unwrap_or(0), remaining_trims - 1);
         }
     }
+}
+
+/// The second and third field of `statm` count the resident pages, and those that files back.
+fn anonymous_pages() -> Option<u64> {
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let mut counts = statm.split(' ').skip(1).map(|count| count.parse::<u64>().ok());
+    counts.next()??.checked_sub(counts.next()??)
 }

@@ -200,6 +200,8 @@ pub const DEFAULT_MAX_DISK_STALL: Duration = Duration::from_secs(30);
 /// How long the main loop waits for a write to the data directory. It is within the blip budget of
 /// every profile.
 pub const BACKGROUND_WRITE_WAIT: Duration = Duration::from_millis(50);
+/// How long a reload waits for the certificate's files. Renewals go on meanwhile.
+pub const CERTIFICATE_RELOAD_WAIT: Duration = Duration::from_secs(1);
 
 /// The time for a standby's clean shutdown and its start, when an operator restarts it.
 pub(crate) const STANDBY_RESTART_TIMEOUT: Duration = Duration::from_mins(10);

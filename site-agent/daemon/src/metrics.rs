@@ -20,6 +20,7 @@ use tierce_ticket::headroom::DelayCause;
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Ticket};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use crate::limits::{MAX_REPORTED_FINDINGS, MAX_TICKETS_WITH_OWN_METRICS, SCRAPE_CACHE_TTL};
@@ -37,11 +38,15 @@ struct CachedScrape {
 struct MetricsServer {
     context: Arc<AgentContext>,
     cache: Mutex<Option<CachedScrape>>,
+    /// Snapshots are taken there. They lock the agent's state, and the HTTP thread can be preempted
+    /// for longer than the main loop may wait.
+    main_runtime: Handle,
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the runtime shuts down.
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<AgentContext>) {
-    let server = Arc::new(MetricsServer { context: shared, cache: Mutex::new(None) });
+    let (cache, main_runtime) = (Mutex::new(None), Handle::current());
+    let server = Arc::new(MetricsServer { context: shared, cache, main_runtime });
     let handler = move |request: Request| {
         let server = server.clone();
         async move {
@@ -90,8 +95,9 @@ async fn handle_healthz(server: &MetricsServer) -> HttpResponse {
 }
 
 async fn handle_readyz(server: &MetricsServer) -> HttpResponse {
-    let Some(snapshot) = AgentSnapshot::capture(&server.context, EligibilityScope::None).await
-    else {
+    let shared = server.context.clone();
+    let capture = async move { AgentSnapshot::capture(&shared, EligibilityScope::None).await };
+    let Ok(Some(snapshot)) = server.main_runtime.spawn(capture).await else {
         return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
     if !snapshot.member_state.is_quorate() {
@@ -126,8 +132,14 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
     let Some((member_state, tickets)) = read.await else {
         return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
-    let snapshot = AgentSnapshot::capture_with_member_state(&shared, member_state).await;
+    let context = shared.clone();
+    let capture =
+        async move { AgentSnapshot::capture_with_member_state(&context, member_state).await };
+    let Ok(snapshot) = server.main_runtime.spawn(capture).await else {
+        return HttpResponse::plain_text(503, "the agent is shutting down\n");
+    };
     let rendering = tokio::task::spawn_blocking(move || {
+        tierce_sys::priority::prefer_current_thread(); // the counters lock the agent's state too
         let mut page =
             MetricsPage::with_common_labels(&[&snapshot.config.tenant, &snapshot.config.site]);
         add_cluster_metrics(&mut page, &snapshot, &tickets);

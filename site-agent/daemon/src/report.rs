@@ -9,6 +9,7 @@ mod redact;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::json;
 use tierce_api::control::{API_VERSION, Reply};
@@ -77,6 +78,15 @@ pub(crate) fn build_redactor(config: &Config) -> Redactor {
     let copies = config.tickets.iter().flat_map(|t| &t.data).flat_map(|data| data.sites.keys());
     copies.for_each(|copy| redactor.allow_name(copy));
     redactor
+}
+
+/// Like [`build_redactor`], but reads the key files only once after each reload. So the main loop
+/// can call it without waiting for a disk.
+pub(crate) fn cached_redactor(config: &Arc<Config>) -> Redactor {
+    static CACHE: Mutex<Option<(Arc<Config>, Redactor)>> = Mutex::new(None);
+    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    cache.take_if(|(cached_config, _)| !Arc::ptr_eq(cached_config, config));
+    cache.get_or_insert_with(|| (config.clone(), build_redactor(config))).1.clone()
 }
 
 /// Redacts a fault message before other sites receive it. Keeps the systemd unit names in suggested

@@ -21,13 +21,14 @@ use tierce_ticket::member::{Input, Member, MemberSettings, Participation};
 use tierce_ticket::registry::Registry;
 use tierce_ticket::timing::Timing;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::Agent;
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
-use crate::limits::MAX_LEDGER_COMMANDS_IN_FLIGHT;
+use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::report::build_redactor;
 use crate::runner::LocalTicketStatus;
 use crate::shared::AgentContext;
@@ -160,7 +161,8 @@ impl Agent {
         }
         let active = runs.iter().filter(|(_, run)| run.is_active());
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
-        self.shared.runner.backend().reload_config(&old, &new, &active).await?;
+        let shared = self.shared.clone();
+        self.renew_while(shared.runner.backend().reload_config(&old, &new, &active)).await?;
         let sent = self
             .shared
             .member
@@ -197,13 +199,13 @@ impl Agent {
         if old.shared_settings_digest() != new.shared_settings_digest() {
             messages.push("the other sites' files must match: reload them too".to_owned());
         }
-        // A device that hangs blocks reads too.
-        let is_disk_stalled = self.shared.state().is_disk_stalled;
-        match (!is_disk_stalled).then(|| self.shared.host.link().reload_tenant(&tenant)) {
-            None => messages.push("the certificate was not reloaded: the disk is stalled".into()),
-            Some(Ok(_)) => messages.push("the certificate was reloaded".to_owned()),
-            Some(Err(e)) => messages.push(format!("the certificate was not reloaded: {e}")),
-        }
+        // A device that hangs blocks reads too. The read goes on after the timeout.
+        let reading = shared.host.link().reload_tenant_async(&tenant);
+        messages.push(match self.renew_while(timeout(CERTIFICATE_RELOAD_WAIT, reading)).await {
+            Ok(Ok(_)) => "the certificate was reloaded".to_owned(),
+            Ok(Err(e)) => format!("the certificate was not reloaded: {e}"),
+            Err(_) => "the certificate is not reloaded yet: the disk is slow".to_owned(),
+        });
         self.retry_blocked_tickets(|_, _| true);
         if let Err(e) = new.save_runtime_copy() {
             tracing::warn!("cannot save the active configuration: {e}");
@@ -226,7 +228,6 @@ impl Agent {
             .clear();
         self.send_readiness_to_member();
         self.is_config_sync_due = true;
-        let shared = self.shared.clone();
         tokio::spawn(async move {
             if !commit_policies(&shared, policies).await {
                 shared.raise_alarm(format!(

@@ -25,7 +25,7 @@ use crate::health::{self};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
 };
-use crate::report::{build_redactor, redact_fault};
+use crate::report::{cached_redactor, redact_fault};
 use crate::samba;
 use crate::shared::AgentContext;
 use crate::snapshot::MemberSnapshot;
@@ -42,7 +42,7 @@ struct HealthReports {
 /// Writes changes of this site's health to the ledger, until the member has ended.
 pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     let mut config = shared.config();
-    let mut redactor = build_redactor(&config);
+    let mut redactor = cached_redactor(&config);
     let mut reader = samba::DigestReader::default();
     // The log index and the reports at which the ledger was last found up to date. The comparison
     // is skipped until one of them changes.
@@ -63,7 +63,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         let context = AgentSnapshot::capture_with_member_state(&shared, facts).await;
         mark_services_reachable(&shared, &context, observed_at);
         if !Arc::ptr_eq(&config, &context.config) {
-            (config, redactor) = (context.config.clone(), build_redactor(&context.config));
+            (config, redactor) = (context.config.clone(), cached_redactor(&context.config));
         }
         shared.state().cluster_object_names.clone_from(&context.local.runner.cluster_object_names);
         let samba = reader.poll_reports(&context.local.runner.samba_servers, &config.data).await;

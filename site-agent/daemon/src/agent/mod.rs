@@ -28,6 +28,7 @@ mod config_sync;
 mod copies;
 mod decision_log;
 mod disk_stall;
+mod event_queue;
 mod follower;
 mod freeze;
 mod headroom;
@@ -59,6 +60,7 @@ use nix::sys::signal::{
 use tierce_api::control::RestartMode;
 use tierce_config::Config;
 use tierce_member::MemberEvent;
+use tierce_ticket::holder::HolderCommand;
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketId};
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
@@ -68,6 +70,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
+use self::event_queue::EventQueue;
 use crate::backend::{AgentRole, SiteBackend};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, LEASE_TIMING_SYNC_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
@@ -105,8 +108,8 @@ pub(crate) enum ExitAction {
 
 struct Agent {
     shared: Arc<AgentContext>,
-    member_events: mpsc::Receiver<MemberEvent>,
-    runner_events: mpsc::Receiver<RunnerEvent>,
+    member_events: EventQueue<MemberEvent>,
+    runner_events: EventQueue<RunnerEvent>,
     loop_requests: mpsc::Receiver<MainLoopRequest>,
     /// The lease timing that the runner uses. It follows the ledger and may differ from agent.toml.
     lease_timing: Timing,
@@ -311,8 +314,8 @@ impl Agent {
             startup_log_index: LogIndex(0),
             next_timing_sync_at: Instant::now(),
             shared,
-            member_events,
-            runner_events,
+            member_events: EventQueue::new(member_events),
+            runner_events: EventQueue::new(runner_events),
             loop_requests: requests,
             grants_awaiting_start_report: BTreeMap::new(),
             move_source_sites: BTreeMap::new(),
@@ -411,6 +414,29 @@ impl Agent {
                         return shutdown;
                     }
                 }
+            }
+        }
+    }
+
+    /// Awaits a slow step of a reload, and keeps renewing the lease meanwhile (S2). No ticket starts
+    /// until the reload has ended, because the reload has checked which tickets run.
+    async fn renew_while<T>(&mut self, step: impl Future<Output = T>) -> T {
+        let is_start_or_fatal = |event: &MemberEvent| {
+            matches!(
+                event,
+                MemberEvent::HolderCommand(HolderCommand::Run { .. }) | MemberEvent::Fatal(_)
+            )
+        };
+        let is_fatal = |event: &RunnerEvent| matches!(event, RunnerEvent::CommandsDropped);
+        let mut step = std::pin::pin!(step);
+        loop {
+            tokio::select! {
+                biased;
+                output = &mut step => return output,
+                event = self.member_events.recv_unless(is_start_or_fatal) => {
+                    Box::pin(self.handle_member_event(event)).await;
+                }
+                event = self.runner_events.recv_unless(is_fatal) => self.handle_runner_event(event),
             }
         }
     }

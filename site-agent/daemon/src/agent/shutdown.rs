@@ -129,7 +129,7 @@ impl Agent {
         let until = Instant::now() + self.shutdown_timeout();
         self.stop_all_tickets(deadline).await;
         while has_active_tickets(&self.shared.runner.view().await) && Instant::now() < until {
-            self.runner_events.try_recv().ok(); // a full queue would block the runner
+            self.runner_events.try_recv(); // a full queue would block the runner
             sleep(STOP_POLL_INTERVAL).await;
         }
         let _ = dumped.await;

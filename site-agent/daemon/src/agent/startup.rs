@@ -9,7 +9,9 @@
 //! manager would give up. The agent therefore waits for free space before it starts.
 
 use std::fs::{DirBuilder, File};
+use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -302,7 +304,7 @@ pub(super) async fn start_agent(
     tokio::spawn(super::health_publisher::publish_health(shared.clone()));
     tokio::spawn(super::copies::supervise_copies(shared.clone()));
     tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
-    tokio::spawn(crate::heap::trim_periodically());
+    tokio::spawn(crate::heap::trim_after_growth());
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
     let weak_shared = Arc::downgrade(&shared);
     shared.host.link().serve_reports(Arc::new(move |_| {
@@ -378,7 +380,22 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
 pub(super) fn notify_systemd_watchdog(promise: std::time::Duration) {
     let Some(unit_timeout) = sd_notify::watchdog_enabled() else { return };
     let timeout_us = u32::try_from(unit_timeout.max(promise).as_micros()).unwrap_or(u32::MAX);
-    notify_systemd(&[NotifyState::Watchdog, NotifyState::WatchdogUsec(timeout_us)]);
+    let message = format!("{}\n{}\n", NotifyState::Watchdog, NotifyState::WatchdogUsec(timeout_us));
+    if let Err(e) = try_send_notification(&message) {
+        tracing::debug!("the service manager's watchdog was not fed: {e}");
+    }
+}
+
+/// `sd_notify` would block once the queue of a service manager that hangs is full.
+fn try_send_notification(message: &str) -> std::io::Result<()> {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match path.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(path)?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    socket.send_to_addr(message.as_bytes(), &address).map(drop)
 }
 
 /// Does nothing without a service manager. A failure is only logged.

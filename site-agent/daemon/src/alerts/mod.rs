@@ -21,7 +21,7 @@ use crate::history;
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_ALERT_BACKLOG_AGE, MAX_ALERT_POLL_INTERVAL, MAX_REPORTED_FINDINGS,
 };
-use crate::report::build_redactor;
+use crate::report::cached_redactor;
 use crate::shared::AgentContext;
 use crate::snapshot::EligibilityScope;
 use crate::view::AgentSnapshot;
@@ -48,7 +48,7 @@ fn send_redacted(shared: &AgentContext, events: Vec<Event>) {
     if events.is_empty() || shared.config().alerts.is_empty() {
         return;
     }
-    let mut redactor = build_redactor(&shared.config());
+    let mut redactor = cached_redactor(&shared.config());
     let state = shared.state();
     state
         .cluster_object_names

@@ -145,6 +145,8 @@ fn warn_about_unmanaged_resources(config: &Config) {
 
 /// Checks what this release needs for a start. Changes nothing, and takes no lock.
 pub(crate) fn check_start(config_path: &Path) -> Result<(), Box<dyn Error>> {
+    // This loads the program into the page cache, so that the new agent need not wait for the disk.
+    let _ = tierce_sys::priority::lock_program_in_memory();
     let config = Config::load(config_path)?;
     if let Some(finding) = unknown_data_format_finding(&config) {
         return Err(finding.text.into());

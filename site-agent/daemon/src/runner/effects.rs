@@ -310,19 +310,15 @@ impl RunnerTask {
         self.tickets[index].dns_update.preconnect_task = preconnect;
         let deadline = self.endpoints_shut_at(index);
         let settings = &self.tickets[index].settings;
-        let dns_client = self
-            .endpoints
-            .open(settings, term, deadline)
-            .and_then(|()| self.endpoints.prepare_dns_update(settings));
-        match dns_client {
-            Ok(Some(_)) => {
+        match self.endpoints.open(settings, term, deadline) {
+            Ok(()) if settings.dns.is_some() => {
                 self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
                 self.tickets[index].dns_update.pending_open_operation_id = Some(operation_id);
                 self.tickets[index].dns_update.term = term;
                 self.spawn_dns_update(index);
             }
-            Ok(None) => {
+            Ok(()) => {
                 self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
                 self.step_state_machine(
@@ -346,40 +342,37 @@ impl RunnerTask {
         if entry.dns_update.preconnect_task.is_some() || entry.state_machine.are_endpoints_open() {
             return;
         }
-        let Ok(Some(mut client)) = self.endpoints.prepare_dns_update(&entry.settings) else {
-            return;
-        };
+        let Some(client) = self.endpoints.prepare_dns_update(&entry.settings) else { return };
         self.tickets[index].dns_update.preconnect_task = Some(tokio::spawn(async move {
-            // The error is ignored, because the update itself reconnects and reports any error.
+            // Errors are ignored, because the update itself tries again and reports them.
+            let mut client = client.await.ok()?;
             let _ = client.connect_and_read_fence(Instant::now() + DNS_UPDATE_TIMEOUT).await;
-            client
+            Some(client)
         }));
     }
 
     pub(super) fn spawn_dns_update(&mut self, index: usize) {
         let term = self.tickets[index].dns_update.term;
         self.tickets[index].dns_update.retry_at = None;
-        // The client reads the key file again. If that fails, the error is passed into the task
-        // below, so that it is reported and retried like any failed update.
-        let Some(new_client) =
-            self.endpoints.prepare_dns_update(&self.tickets[index].settings).transpose()
+        // A key file that cannot be read is reported and retried like any failed update.
+        let Some(new_client) = self.endpoints.prepare_dns_update(&self.tickets[index].settings)
         else {
             return;
         };
         let preconnect = self.tickets[index].dns_update.preconnect_task.take();
         let is_retry = self.tickets[index].dns_update.pending_open_operation_id.is_none();
         let write = async move {
-            let new_client = new_client?;
+            let new_client = new_client.await?;
             let needs_long_timeout =
                 is_retry && new_client.settings().primary.endpoint() == DnsEndpoint::Route53;
             let deadline = Instant::now()
                 + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_UPDATE_TIMEOUT };
             let mut client = match preconnect {
-                Some(preconnect) => preconnect.await.unwrap_or(new_client),
+                Some(preconnect) => preconnect.await.ok().flatten().unwrap_or(new_client),
                 None => new_client,
             };
             let outcome = client.write(tierce_dns::DnsTerm(term.0), deadline).await;
-            outcome.map(drop).map_err(EndpointError::Dns)
+            outcome.map(|_| Box::new(client.settings().clone())).map_err(EndpointError::Dns)
         };
         let task = self.tasks.spawn(async move {
             let outcome = write.await;
@@ -393,7 +386,7 @@ impl RunnerTask {
         now: HolderTime,
         index: usize,
         term: Term,
-        outcome: Result<(), EndpointError>,
+        outcome: Result<Box<tierce_dns::Settings>, EndpointError>,
     ) {
         let ManagedTicket { dns_update: update, settings: config, .. } = &mut self.tickets[index];
         if update.update_task.is_none() || update.term != term {
@@ -411,7 +404,7 @@ impl RunnerTask {
             tracing::info!(ticket = config.name, "DNS records updated");
         }
         let message = match &outcome {
-            Ok(()) => "DNS updated".to_owned(),
+            Ok(_) => "DNS updated".to_owned(),
             Err(error) => format!("DNS update failed: {error}"),
         };
         match (outcome, opening) {
@@ -429,8 +422,8 @@ impl RunnerTask {
                 // An unreachable name server must not keep the service down, so retry in the
                 // background.
                 update.retry_at = outcome.is_err().then(|| now + DNS_RETRY_INTERVAL);
-                if outcome.is_ok() {
-                    self.spawn_dns_verification(index, term);
+                if let Ok(settings) = outcome {
+                    self.spawn_dns_verification(index, term, *settings);
                 }
                 if let Some(operation_id) = opening {
                     self.step_state_machine(
@@ -447,12 +440,7 @@ impl RunnerTask {
 
     /// Polls the other authoritative servers after the primary has accepted the update. The result
     /// is only reported, and does not affect the service.
-    fn spawn_dns_verification(&mut self, index: usize, term: Term) {
-        let Ok(Some(client)) = self.endpoints.prepare_dns_update(&self.tickets[index].settings)
-        else {
-            return;
-        };
-        let settings = client.settings().clone();
+    fn spawn_dns_verification(&mut self, index: usize, term: Term, settings: tierce_dns::Settings) {
         if settings.verify_servers.is_empty() {
             return;
         }

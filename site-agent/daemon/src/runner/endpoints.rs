@@ -21,6 +21,7 @@ use tierce_gate::{Deadline, Gate, GateError, IntentStore, flush_conntrack};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
+use super::address_refresher::{AddressRefresh, AddressRefresher};
 use super::settings::{LeaseLossAction, TicketSettings};
 use crate::routes::RouteAnnouncers;
 
@@ -72,6 +73,7 @@ pub(crate) struct Endpoints {
     gate: LazyHandle<Gate>,
     gate_intents: IntentStore,
     vip_manager: LazyHandle<VipManager>,
+    address_refresher: Option<AddressRefresher>,
     addresses_refreshed_at: HolderTime,
     has_short_lease: bool,
     pub(super) route_announcers: RouteAnnouncers,
@@ -86,6 +88,7 @@ impl Endpoints {
             gate_intents: IntentStore::new(&config.runtime_dir()),
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
+            address_refresher: None,
             addresses_refreshed_at: HolderTime::default(),
             has_short_lease: tierce_config::needs_kernel_enforcement(&config.timing()),
             route_announcers: RouteAnnouncers::default(),
@@ -108,7 +111,11 @@ impl Endpoints {
                 }
             }
             if address.interface.is_some() && matches!(self.vip_manager, LazyHandle::Unopened) {
-                self.vip_manager = match VipManager::open() {
+                let opened = spawn_address_refresher().and_then(|refresher| {
+                    self.address_refresher = Some(refresher);
+                    Ok(VipManager::open()?)
+                });
+                self.vip_manager = match opened {
                     Ok(vip) => LazyHandle::Ready(vip),
                     Err(error) => LazyHandle::Unavailable(error.to_string()),
                 };
@@ -181,7 +188,7 @@ impl Endpoints {
                 Some(deadline.ok_or(EndpointError::NoLease)?)
             };
             self.open_gate(settings, address, deadline)?;
-            self.add_or_renew_address(address, deadline)?;
+            self.add_address(address, deadline)?;
             self.announce_address(settings);
         }
         tracing::debug!(ticket = %settings.name, %term, "address open");
@@ -209,7 +216,7 @@ impl Endpoints {
         opened.map_err(EndpointError::from)
     }
 
-    fn add_or_renew_address(
+    fn add_address(
         &mut self,
         address: &AddressConfig,
         deadline: Option<HolderTime>,
@@ -284,6 +291,9 @@ impl Endpoints {
                 flush();
             }
         }
+        if let Some(refresher) = &self.address_refresher {
+            refresher.cancel(address.ip);
+        }
         if let Some(name) = &address.interface
             && let Ok(vip) = self.vip_manager()
         {
@@ -322,7 +332,6 @@ impl Endpoints {
             }
             leased.push((address, *deadline));
         }
-        // The gates come first, because they expire sooner and need no global lock.
         for (deadline, addresses) in by_deadline {
             self.renew_gate(&addresses, Deadline(deadline));
         }
@@ -333,15 +342,11 @@ impl Endpoints {
             return;
         }
         self.addresses_refreshed_at = now;
-        for (address, deadline) in leased {
-            if let Err(reason) = self.add_or_renew_address(address, Some(deadline)) {
-                tracing::warn!(
-                    ip = %address.ip,
-                    reason = %reason,
-                    "cannot renew the address lifetime"
-                );
-            }
-        }
+        let Some(refresher) = &self.address_refresher else { return };
+        refresher.submit(leased.into_iter().filter_map(|(address, deadline)| {
+            let (ip, prefix_len) = (address.ip, prefix_length(address));
+            Some(AddressRefresh { ip, prefix_len, interface: address.interface.clone()?, deadline })
+        }));
     }
 
     fn renew_gate(&mut self, addresses: &[&AddressConfig], deadline: Deadline) {
@@ -391,12 +396,17 @@ impl Endpoints {
         lines
     }
 
-    /// Returns `None` if the ticket has no `[ticket.dns]`.
+    /// Returns `None` if the ticket has no `[ticket.dns]`. The future reads the key file on another
+    /// thread, because the disk may be busy.
     pub(crate) fn prepare_dns_update(
         &self,
         settings: &TicketSettings,
-    ) -> Result<Option<PreparedUpdate>, EndpointError> {
-        settings.dns.as_ref().map(|dns| build_dns_update(dns, &self.site)).transpose()
+    ) -> Option<impl Future<Output = Result<PreparedUpdate, EndpointError>> + use<>> {
+        let (dns, site) = (settings.dns.clone()?, self.site.clone());
+        Some(async move {
+            let prepared = tokio::task::spawn_blocking(move || build_dns_update(&dns, &site));
+            prepared.await.map_err(|error| EndpointError::Unavailable(error.to_string()))?
+        })
     }
 
     pub(crate) fn remove_unused_routes(
@@ -429,6 +439,25 @@ pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, Endpoin
         }
     }
     Ok(addresses)
+}
+
+fn spawn_address_refresher() -> Result<AddressRefresher, EndpointError> {
+    let mut vip = VipManager::open()?;
+    let apply = move |AddressRefresh { ip, prefix_len, interface, deadline }| {
+        let result = vip.find_link(&interface).and_then(|link| {
+            let lifetime = deadline.since(super::clock::now());
+            if lifetime.is_zero() {
+                Ok(())
+            } else {
+                vip.add_address(link, ip, prefix_len, lifetime)
+            }
+        });
+        if let Err(reason) = result {
+            tracing::warn!(%ip, %reason, "cannot renew the address lifetime");
+        }
+    };
+    AddressRefresher::spawn(apply)
+        .map_err(|error| EndpointError::Unavailable(format!("cannot start a thread: {error}")))
 }
 
 fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bool {

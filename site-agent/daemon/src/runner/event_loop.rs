@@ -79,7 +79,7 @@ impl ManagedTicket {
 #[derive(Default)]
 pub(super) struct DnsUpdateState {
     /// Connects to the name server while the resources start.
-    pub(super) preconnect_task: Option<JoinHandle<PreparedUpdate>>,
+    pub(super) preconnect_task: Option<JoinHandle<Option<PreparedUpdate>>>,
     pub(super) update_task: Option<AbortHandle>,
     pub(super) term: Term,
     /// The operation id of the `Effect::OpenEndpoints` that is waiting for the first DNS update
@@ -114,7 +114,8 @@ pub(super) enum TaskResult {
     DnsUpdated {
         ticket_index: usize,
         term: Term,
-        outcome: Result<(), EndpointError>,
+        /// The settings with which the update has succeeded.
+        outcome: Result<Box<tierce_dns::Settings>, EndpointError>,
     },
     DnsVerified {
         ticket_index: usize,

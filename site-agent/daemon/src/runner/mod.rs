@@ -28,6 +28,7 @@
 //! A ticket with nothing to run at this site is a *bare* ticket. It costs one map entry and no task
 //! or timer, so a site can hold 10,000 of them.
 
+mod address_refresher;
 mod adoption;
 mod crash_loop;
 mod effects;

@@ -38,7 +38,7 @@ use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MAX_COPY_STEPS_PER_POLL,
     UNKNOWN_STORE_LEADER_GRACE,
 };
-use crate::report::build_redactor;
+use crate::report::cached_redactor;
 use crate::runner::RunPhase;
 use crate::shared::format_truncated_note;
 
@@ -234,7 +234,7 @@ impl CopyTask {
             self.record_driver_error(&problem);
             failed = true;
         }
-        let mut tried = Vec::new();
+        let mut attempted_steps = Vec::new();
         for _ in 0..MAX_COPY_STEPS_PER_POLL {
             let snapshot = self.read_copy_snapshot().await?;
             // After a reload, `driver` may describe a server that must stay down.
@@ -255,7 +255,7 @@ impl CopyTask {
             // position report that the move needs.
             let follows = observation.upstream.clone().map(CopyStep::Follow);
             step = step.filter(|step| !snapshot.facts.is_moving || follows.as_ref() != Some(step));
-            step = step.filter(|step| !tried.contains(&discriminant(step)));
+            step = step.filter(|step| !attempted_steps.contains(&discriminant(step)));
             if step.is_none() && observation.role != CopyRole::Primary {
                 step = self.query_manager(&snapshot, &observation, |manager, context| {
                     manager.standby_report_step(context)
@@ -266,7 +266,7 @@ impl CopyTask {
                 None => break,
                 Some(step @ CopyStep::Commit(_)) => self.execute_step(driver, &step).await.ok()?,
                 Some(step) => {
-                    tried.push(discriminant(&step));
+                    attempted_steps.push(discriminant(&step));
                     let result = self.execute_step(driver, &step).await;
                     let observation_failed;
                     (observation, observation_failed) = self.observe_store(driver).await;
@@ -405,7 +405,7 @@ impl CopyTask {
     fn redact_for_ledger(&self, text: &impl Display) -> String {
         format_truncated_note(
             "",
-            &build_redactor(&self.host.config()).redact_text(&text.to_string()),
+            &cached_redactor(&self.host.config()).redact_text(&text.to_string()),
             "",
         )
     }

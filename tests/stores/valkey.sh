@@ -32,7 +32,7 @@ set_up() {
 	"$TIERCE_DRIVER" setup "$product" >/dev/null <<-END
 		{"local_copy": "$SITE", "hosts": {}, "is_source": $1, "password": "00", "apply": true,
 		"params": {"password-file": "$2", "config-file": "$DATA.conf", "directory": "$DATA",
-		"user": "$user"}}
+		"user": "$user"}, "source_sites": {}}
 	END
 }
 

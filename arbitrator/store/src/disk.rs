@@ -42,8 +42,12 @@ pub fn check_free_space(dir: &Path) -> Result<(), StoreError> {
     if stats.blocks() == 0 {
         return Ok(());
     }
-    // Some file systems reserve blocks that only root may use.
-    let blocks = if geteuid().is_root() { stats.blocks_free() } else { stats.blocks_available() };
+    let mut blocks = stats.blocks_available();
+    if geteuid().is_root() {
+        // Root may use reserved blocks, except for those that ext4 keeps for its own metadata.
+        let kept_by_ext4 = (stats.blocks() / 50).min(4096);
+        blocks = blocks.max(stats.blocks_free().saturating_sub(kept_by_ext4));
+    }
     let free = blocks.saturating_mul(stats.fragment_size());
     if free < MIN_FREE_BYTES {
         return Err(StoreError::InsufficientSpace { dir: dir.to_path_buf(), free_bytes: free });

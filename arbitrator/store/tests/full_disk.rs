@@ -25,6 +25,18 @@ fn fill_disk(path: &Path, free_bytes: usize) {
 }
 
 #[test]
+fn blocks_that_ext4_keeps_for_itself_are_not_free() {
+    if !has_root() {
+        return;
+    }
+    let disk = LoopDisk::new(256);
+    check_free_space(&disk.mount_point()).unwrap();
+    let mut fill = std::process::Command::new("fallocate");
+    assert!(!fill.arg("-l1G").arg(disk.mount_point().join("filler")).status().unwrap().success());
+    check_free_space(&disk.mount_point()).unwrap_err();
+}
+
+#[test]
 fn full_disk_poisons_store_and_keeps_acked_records() {
     if !has_root() {
         return;

@@ -212,7 +212,16 @@ impl SystemdClient {
                 sleep(UNIT_POLL_INTERVAL).await;
             }
         });
+        // Tells a unit that takes long from a systemd that hangs, as in a slow generator.
+        let mut is_hung = false;
+        let ping = Box::pin(async {
+            sleep(limit / 2).await;
+            let query = async { self.connect().await?.load_unit(unit).await };
+            is_hung = timeout(limit / 4, query).await.is_err();
+            std::future::pending().await
+        });
         let mut outcome = tokio::select! {
+            outcome = ping => outcome,
             result = timeout(limit, attempts) => match result {
                 Ok(Ok(outcome)) => outcome,
                 Ok(Err(error)) => dbus_error_to_outcome(unit, &error),
@@ -228,11 +237,15 @@ impl SystemdClient {
         if action == Action::Stop && outcome.is_ok() {
             let _ = std::fs::remove_file(cleanup::baseline_path(unit)); // absent if never started
         }
-        if outcome.timed_out && is_unreachable {
-            let reason = "D-Bus does not answer; type: systemctl start dbus";
+        if outcome.timed_out && (is_unreachable || is_hung) {
+            let reason = if is_unreachable {
+                "D-Bus does not answer; type: systemctl start dbus"
+            } else {
+                "systemd does not answer; see: journalctl _PID=1"
+            };
             reason.clone_into(&mut outcome.reason);
             // Report success, because a failed monitor would restart a healthy service. The
-            // reconciler reports the D-Bus outage instead.
+            // reconciler reports the outage instead.
             if action == Action::Monitor && !request.context.is_probe && !has_service_exited(unit) {
                 outcome = Outcome::with_reason(Status::Ok, reason);
             }

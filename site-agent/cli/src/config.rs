@@ -99,7 +99,15 @@ pub(crate) fn run(ctx: &CliContext, command: ConfigCommand) -> Result<Exit, Fail
 }
 
 pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
-    Config::load(path).map_err(|e| failure_from_config_error(path, &e))
+    Config::load(path).map_err(|e| {
+        let mut failure = failure_from_config_error(path, &e);
+        if let ConfigError::Invalid { diagnostics, .. } = &e
+            && let Some(first) = diagnostics.iter().find(|d| d.level == DiagnosticLevel::Error)
+        {
+            failure.view.error = format!("{}; {first}", failure.view.error);
+        }
+        failure
+    })
 }
 
 fn failure_from_config_error(path: &Path, e: &ConfigError) -> Failure {

@@ -46,6 +46,7 @@ run() { client <<<"$1"; }
 fail() { echo "$SITE: $1" >&2 && exit 1; }
 server_pid() { pgrep --oldest --exact "$process"; }
 is_stopped() { ! server_pid; }
+stop_by_signal() { is_stopped || ! kill -INT "$(server_pid)"; }
 has_limit() { [ "$(limit)" = "$1" ]; }
 
 await() {
@@ -151,7 +152,8 @@ event_stop-standby() {
 	if [ "$STORE" = patroni ]; then
 		sleep $HOLD_SECONDS # Patroni starts it again
 	else
-		await is_stopped
+		# Valkey ignores the signal while it writes its first AOF after a seed.
+		await stop_by_signal
 		sleep $HOLD_SECONDS
 		is_stopped || fail "Tierce has started a paused copy"
 	fi

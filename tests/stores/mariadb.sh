@@ -99,10 +99,13 @@ restore) # starts rome's backup with rome's option file, and connects it to this
 	await
 	sql -e 'start all slaves'
 	;;
-crowd) # runs a long UPDATE, and takes all connections, also the one for administrators
+crowd) # runs a long UPDATE, locks a table, and takes all connections, also the administrator's
 	sql -e 'create table app.batch select 0 n; set global max_connections = 12'
 	setsid "$0" run 'update app.batch set n = 1 + sleep(600)' </dev/null &>/dev/null &
 	until sql -e 'show processlist' | grep -q 'update app.batch'; do sleep 0.05; done
+	setsid "$0" run 'create table app.locked (n int); lock tables app.locked write; do sleep(601)' \
+		</dev/null &>/dev/null &
+	until sql -e 'show processlist' | grep -q 'sleep(601)'; do sleep 0.05; done
 	while sql -e '' 2>/dev/null; do setsid "$0" run 'do sleep(600)' </dev/null &>/dev/null & done
 	;;
 take_lock) # another account takes the driver's user lock

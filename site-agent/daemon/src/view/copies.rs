@@ -321,6 +321,9 @@ impl AgentSnapshot {
                 let next =
                     if configured.is_some_and(|data| data.when_alone == NoStandbyPolicy::Wait) {
                         remedy!("bring a standby back, or set when-alone = \"go-on\"")
+                    } else if let Some(error) = &report.driver_error {
+                        let cause = report.warnings.get(&WarningKind::Promotion).unwrap_or(error);
+                        remedy!("the primary cannot go on alone; repair it at {copy_name}: {cause}")
                     } else {
                         remedy!("the primary goes on alone in a moment: {}", Tierce::StatusWatch)
                     };

@@ -315,10 +315,10 @@ impl Driver for Mariadb {
         self.with_session(async |session| self.begin_timeline(session, timeline).await).await
     }
 
-    async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
+    async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {
         const RETRY_INTERVAL: Duration = Duration::from_millis(20);
         loop {
-            match self.with_session(async |session| self.end_writes(session).await).await {
+            match self.with_session(async |session| self.end_writes(session, urgency).await).await {
                 Err(_) if !self.is_running().await? => return Ok(()),
                 Err(_) if Instant::now() + 2 * RETRY_INTERVAL < deadline => {
                     sleep(RETRY_INTERVAL).await;

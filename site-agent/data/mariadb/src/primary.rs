@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use tierce_driver_api::tools::{blocking, write_file};
-use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_driver_api::{Context as _, Result, Urgency, ensure};
 use tokio::time::timeout;
 
-use crate::session::{DRIVER_USER, Session, quote};
+use crate::session::{AWAITS_STANDBY, DRIVER_USER, Session, WRITES_COMMIT, quote};
 use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
 use crate::tools::RemoteServer;
 use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
@@ -38,13 +38,17 @@ pub(crate) async fn disable_semi_sync(session: &mut Session) -> Result<()> {
 }
 
 impl Mariadb {
-    /// A session takes on `tx_read_only` before its login, so those that are logging in end too.
-    pub(crate) async fn end_client_sessions(&self, session: &mut Session) -> Result<()> {
-        let clients = format!(
+    /// Returns the condition of SQL that selects them.
+    fn client_sessions(&self) -> String {
+        format!(
             "command not in ('Binlog Dump', 'Daemon') and user not in ({}, 'system user')",
             quote(&self.settings.user)
-        );
-        session.end_sessions(&clients).await
+        )
+    }
+
+    /// A session takes on `tx_read_only` before its login, so those that are logging in end too.
+    pub(crate) async fn end_client_sessions(&self, session: &mut Session) -> Result<()> {
+        session.end_sessions(&self.client_sessions()).await
     }
 
     async fn write_log_record(&self, record: LogRecord) -> Result<()> {
@@ -76,7 +80,10 @@ impl Mariadb {
 
     /// `KILL` ends a commit's wait for the standby, and the commit then succeeds. So a session is
     /// killed only under a lock that proves that no commit is under way.
-    pub(crate) async fn end_writes(&self, session: &mut Session) -> Result<()> {
+    ///
+    /// `LOCK TABLES` blocks those locks. So a planned demotion also ends the sessions that have
+    /// been idle, or in one statement, for a second. Its standby gets any commit that this ends.
+    pub(crate) async fn end_writes(&self, session: &mut Session, urgency: Urgency) -> Result<()> {
         acquire_lock(session).await?;
         let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
         if !answer.flag("demoted")? {
@@ -88,6 +95,14 @@ impl Mariadb {
                         self.end_client_sessions(session).await?;
                     }
                     session.run(&["backup stage end"]).await?;
+                } else if urgency == Urgency::Planned {
+                    let is_committing = format!("({WRITES_COMMIT} or {AWAITS_STANDBY}) is true");
+                    let clients = self.client_sessions();
+                    session
+                        .kill_sessions(&format!(
+                            "{clients} and time >= 1 and not ({is_committing})"
+                        ))
+                        .await?;
                 }
                 limit *= 2;
             }

@@ -19,6 +19,8 @@ pub(crate) const SESSION_SETTINGS: &str = "set max_statement_time = 0, tx_read_o
 pub(crate) const OTHER_SESSIONS: &str =
     "information_schema.processlist where id <> connection_id()";
 pub(crate) const DRIVER_USER: &str = "substring_index(current_user(), '@', 1)";
+/// On a full disk, a commit has its GTID for a minute before the log has the commit.
+pub(crate) const WRITES_COMMIT: &str = "state in ('Commit', 'Waiting for someone to free space')";
 pub(crate) const AWAITS_STANDBY: &str = "state like 'Waiting for semi-sync ACK%'";
 
 /// Selects why a dump would not be a true copy.
@@ -174,7 +176,7 @@ impl Session {
     /// The order matters. Each value is read before those that must not be older than it.
     pub(crate) async fn status(&mut self) -> Result<ServerStatus> {
         let sessions = format!(
-            "select count(if(state = 'Commit' or {AWAITS_STANDBY}, 1, null)) committing,
+            "select count(if({WRITES_COMMIT} or {AWAITS_STANDBY}, 1, null)) committing,
                 count(if(state like 'Master has sent all binlog%', 1, null)) caught_up,
                 max(if({AWAITS_STANDBY} and time >= 5, query_id, null)) overdue,
                 count(if(user = {DRIVER_USER} and id = is_used_lock('tierce'), 1, null)) locked

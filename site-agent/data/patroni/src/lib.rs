@@ -316,10 +316,11 @@ impl Driver for Patroni {
             return Ok(StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() });
         }
         let others = self.spec.other_copies().count();
-        let observation = self
+        let mut observation = self
             .status_reader
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
+        observation.warnings.extend(self.warnings.borrow().clone());
         let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
         let needs_seed = observation.upstream.is_some()
             && observation
@@ -329,7 +330,6 @@ impl Driver for Patroni {
             elected: membership.is_elected(),
             problem,
             needs_seed,
-            warnings: self.warnings.borrow().clone(),
             ..observation
         })
     }

@@ -70,6 +70,8 @@ pub struct Postgresql {
     has_limits_to_log: Cell<bool>,
     /// Since the last `follow`, this standby was seen to have all failover slots of its upstream.
     has_upstream_slots: Cell<bool>,
+    /// The last timeline on which this primary's `pg_control` was brought up to date.
+    checkpointed_timeline: Cell<Option<u32>>,
 }
 
 impl Postgresql {
@@ -110,6 +112,7 @@ impl Driver for Postgresql {
             restarted_at_offset: Cell::default(),
             has_limits_to_log: Cell::default(),
             has_upstream_slots: Cell::default(),
+            checkpointed_timeline: Cell::default(),
         })
     }
 
@@ -140,7 +143,7 @@ impl Driver for Postgresql {
         if observation.position.is_none() && observation.role != CopyRole::Unknown {
             self.warnings.take();
         }
-        observation.warnings.clone_from(&self.warnings.borrow());
+        observation.warnings.extend(self.warnings.borrow().clone());
         Ok(observation)
     }
 

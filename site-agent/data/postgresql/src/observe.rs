@@ -6,7 +6,9 @@ use std::fs;
 
 use serde::Deserialize;
 use tierce_driver_api::{Context as _, Result, ensure};
-use tierce_ticket::data::{CopyRole, Position, StandbyName, StoreHealth, StoreObservation};
+use tierce_ticket::data::{
+    CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
+};
 use tierce_ticket::ids::CopyName;
 
 use crate::control::PostmasterStatus;
@@ -79,6 +81,12 @@ impl ServerStatus {
             problem: self.find_problem(other_copies),
             ..with_role(if self.is_standby { CopyRole::Standby } else { CopyRole::Primary })
         };
+        if self.is_replay_paused {
+            // A failover resumes the replay, but a move would stop the primary and wait in vain.
+            let text = "its replay is paused; see the log of PostgreSQL, then: \
+                select pg_wal_replay_resume()";
+            observation.warnings.insert(WarningKind::Promotion, text.to_owned());
+        }
         let mut names = BTreeSet::new();
         for sender in &self.senders {
             let Ok(name) = sender.name.parse::<StandbyName>() else { continue };
@@ -113,11 +121,6 @@ impl ServerStatus {
             (
                 other_copies > 0 && ["", "localhost"].contains(&self.listen_addresses.as_str()),
                 "listen_addresses lets no other copy connect; change it, and stop the server",
-            ),
-            (
-                self.is_replay_paused,
-                "its replay is paused; see the log of PostgreSQL, then: \
-                 select pg_wal_replay_resume()",
             ),
             (
                 self.is_standby && self.is_replay_delayed,

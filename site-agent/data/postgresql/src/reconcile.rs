@@ -30,6 +30,10 @@ impl Postgresql {
     pub(crate) async fn reconcile_server(&self) -> Result<()> {
         let session = self.session().await?;
         let status = ServerStatus::query(&session).await?;
+        let timeline = status.primary_timeline;
+        if self.checkpointed_timeline.replace(timeline) != timeline && timeline.is_some() {
+            tokio::task::spawn_local(finish_first_checkpoint(self.server.clone()));
+        }
         let archive = self.reconcile_archive(&status);
         let settings = self.reconcile_settings(&session, &status).await;
         let slots = self.reconcile_slots(&session, &status).await;
@@ -185,6 +189,17 @@ impl Postgresql {
         let names = timeout(PEER_QUERY_TIMEOUT, remote.query(&self.server, &sql)).await??;
         Ok(names.lines().map(str::to_owned).collect())
     }
+}
+
+/// PostgreSQL spreads the checkpoint after a promotion over minutes. Until its end, `pg_control`
+/// has the old timeline, and pgBackRest refuses to back the server up.
+async fn finish_first_checkpoint(server: LocalServer) -> Result<()> {
+    let session = server.connect().await?;
+    let logged: u32 = session.value("select timeline_id from pg_control_checkpoint()").await?;
+    if ServerStatus::query(&session).await?.primary_timeline > Some(logged) {
+        session.execute("checkpoint").await?;
+    }
+    Ok(())
 }
 
 /// A new standby keeps a failover slot only after the primary's has advanced, which takes several

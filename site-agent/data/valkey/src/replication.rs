@@ -219,6 +219,8 @@ impl Valkey {
             upstream.is_some() || !status.has_aof,
             "it would lose its offset, because it has an AOF; restart it while it follows a primary"
         );
+        // After a full copy, the server refuses to shut down until it has written its first AOF.
+        wait_until(Duration::MAX, async || Ok(!session.is_rewriting_aof().await?)).await?;
         self.detach().await?;
         let location = self.known_location(&session.status().await?).await;
         session.shut_down().await?;

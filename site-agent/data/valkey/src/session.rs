@@ -70,6 +70,12 @@ impl Session {
         }
     }
 
+    pub(crate) async fn is_rewriting_aof(&self) -> Result<bool> {
+        let info: String =
+            command("INFO persistence", &[]).query_async(&mut self.0.clone()).await?;
+        Ok(info.contains("aof_rewrite_in_progress:1") || info.contains("aof_rewrite_scheduled:1"))
+    }
+
     pub(crate) async fn parameter(&self, name: &str) -> Result<String> {
         let mut values: BTreeMap<String, String> =
             command("CONFIG GET", &[name]).query_async(&mut self.0.clone()).await?;

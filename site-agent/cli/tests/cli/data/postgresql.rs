@@ -62,6 +62,8 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.set_system(PARIS, "recovery_min_apply_delay", "1h");
     scenario.run_database_statement(PARIS, "select pg_wal_replay_pause()");
     scenario.wait_for_status_text(ROME, "replay is paused");
+    let (succeeded, output) = scenario.run_tierce(ROME, "tickets move db --to paris");
+    assert!(!succeeded && output.contains("pg_wal_replay_resume"), "{output}");
     scenario.cluster.power_off(ROME);
     scenario.wait_for_acked_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);

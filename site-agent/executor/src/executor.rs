@@ -412,7 +412,9 @@ impl Executor {
             return run_script(settings, spec, action, context, timeout, interrupted).await;
         };
         let containment = self.containment(spec);
-        let request = UnitActionRequest { settings, unit: &unit, action, context, containment };
+        let membership = RegistryMembership::new(settings, spec);
+        let request =
+            UnitActionRequest { settings, unit: &unit, action, context, containment, membership };
         let outcome = self.0.systemd.run_action(request, timeout, interrupted.as_mut()).await;
         if settings.wraps_init_script(&spec.agent, &unit) {
             let timeout = timeout.saturating_sub(outcome.duration);

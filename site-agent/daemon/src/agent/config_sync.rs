@@ -9,10 +9,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
 use tierce_executor::protection::ProtectionAssessment;
+use tierce_link::Tenant;
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
 use tierce_ticket::entry::TicketPolicy;
@@ -199,13 +201,6 @@ impl Agent {
         if old.shared_settings_digest() != new.shared_settings_digest() {
             messages.push("the other sites' files must match: reload them too".to_owned());
         }
-        // A device that hangs blocks reads too. The read goes on after the timeout.
-        let reading = shared.host.link().reload_tenant_async(&tenant);
-        messages.push(match self.renew_while(timeout(CERTIFICATE_RELOAD_WAIT, reading)).await {
-            Ok(Ok(_)) => "the certificate was reloaded".to_owned(),
-            Ok(Err(e)) => format!("the certificate was not reloaded: {e}"),
-            Err(_) => "the certificate is not reloaded yet: the disk is slow".to_owned(),
-        });
         self.retry_blocked_tickets(|_, _| true);
         if let Err(e) = new.save_runtime_copy() {
             tracing::warn!("cannot save the active configuration: {e}");
@@ -237,7 +232,23 @@ impl Agent {
                 ));
             }
         });
+        // This comes last, because other events see the configuration while it waits.
+        messages.push(self.reload_certificate(&tenant).await);
         Ok(format!("the configuration was reloaded; {}", messages.join("; ")))
+    }
+
+    /// Returns the outcome for the operator. A slow read goes on in the background.
+    async fn reload_certificate(&mut self, tenant: &Tenant) -> String {
+        let shared = self.shared.clone();
+        // A device that hangs blocks reads too.
+        let is_disk_stalled = shared.state().is_disk_stalled;
+        let wait = if is_disk_stalled { Duration::ZERO } else { CERTIFICATE_RELOAD_WAIT };
+        let reading = timeout(wait, shared.host.link().reload_tenant_async(tenant));
+        match self.renew_while(reading).await {
+            Ok(Ok(_)) => "the certificate was reloaded".to_owned(),
+            Ok(Err(e)) => format!("the certificate was not reloaded: {e}"),
+            Err(_) => "the certificate is not reloaded yet: the disk is slow".to_owned(),
+        }
     }
 }
 

@@ -19,11 +19,17 @@ const RELEASE_LOCK: &str = "do release_lock('tierce')";
 const LOG_SENDERS: &str = "command = 'Binlog Dump'";
 pub(crate) const DISABLE_SEMI_SYNC: &str = "set global rpl_semi_sync_master_enabled = 0";
 
+/// Returns a condition of SQL. `KILL` would let a waiting commit succeed without its standby.
+fn is_not_committing() -> String {
+    format!("({WRITES_COMMIT} or {AWAITS_STANDBY}) is not true")
+}
+
 /// Any account can take a user lock, so this ends the sessions of others that hold or await it.
 async fn acquire_lock(session: &mut Session) -> Result<()> {
     let intruders = format!(
-        "user <> {DRIVER_USER}
-        and (id = is_used_lock('tierce') or state = 'User lock' and info like '%tierce%')"
+        "user <> {DRIVER_USER} and {}
+        and (id = is_used_lock('tierce') or state = 'User lock' and info like '%_tierce_,%')",
+        is_not_committing()
     );
     while !session.run(&["select get_lock('tierce', 0.2) acquired"]).await?.flag("acquired")? {
         session.kill_sessions(&intruders).await?;
@@ -82,7 +88,7 @@ impl Mariadb {
     /// killed only under a lock that proves that no commit is under way.
     ///
     /// `LOCK TABLES` blocks those locks. So a planned demotion also ends the sessions that have
-    /// been idle, or in one statement, for a second. Its standby gets any commit that this ends.
+    /// been idle, or in one statement, for a second, unless they are committing.
     pub(crate) async fn end_writes(&self, session: &mut Session, urgency: Urgency) -> Result<()> {
         acquire_lock(session).await?;
         let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
@@ -96,12 +102,9 @@ impl Mariadb {
                     }
                     session.run(&["backup stage end"]).await?;
                 } else if urgency == Urgency::Planned {
-                    let is_committing = format!("({WRITES_COMMIT} or {AWAITS_STANDBY}) is true");
-                    let clients = self.client_sessions();
+                    let (clients, is_safe) = (self.client_sessions(), is_not_committing());
                     session
-                        .kill_sessions(&format!(
-                            "{clients} and time >= 1 and not ({is_committing})"
-                        ))
+                        .kill_sessions(&format!("{clients} and time >= 1 and {is_safe}"))
                         .await?;
                 }
                 limit *= 2;

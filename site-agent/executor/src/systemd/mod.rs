@@ -50,6 +50,7 @@ use crate::limits::{
     DBUS_CONNECT_TIMEOUT, DEFAULT_ACTION_TIMEOUT, UNIT_EFFECT_ATTRIBUTION_WINDOW,
     UNIT_POLL_INTERVAL,
 };
+use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
 use crate::record::ResourceRecordStore;
 use crate::settings::{Settings, SystemdBus};
@@ -118,6 +119,7 @@ pub(crate) struct UnitActionRequest<'a> {
     pub(crate) context: &'a ActionContext,
     /// Decides whether a unit counts as stopped after its stop commands have failed.
     pub(crate) containment: Containment,
+    pub(crate) membership: RegistryMembership<'a>,
 }
 
 /// Evidence about the containment of a resource's units.
@@ -246,7 +248,9 @@ impl SystemdClient {
             reason.clone_into(&mut outcome.reason);
             // Report success, because a failed monitor would restart a healthy service. The
             // reconciler reports the outage instead.
-            if action == Action::Monitor && !request.context.is_probe && !has_service_exited(unit) {
+            let has_exited =
+                has_service_exited(unit) || !is_unreachable && has_empty_cgroup(request.membership);
+            if action == Action::Monitor && !request.context.is_probe && !has_exited {
                 outcome = Outcome::with_reason(Status::Ok, reason);
             }
         } else if outcome.timed_out {
@@ -293,7 +297,7 @@ impl SystemdClient {
     }
 
     async fn attempt_action_once(&self, request: UnitActionRequest<'_>) -> zbus::Result<Outcome> {
-        let UnitActionRequest { settings, unit, action, context, containment } = request;
+        let UnitActionRequest { settings, unit, action, context, containment, .. } = request;
         let manager = self.connect().await?;
         let mut root = manager.load_unit(unit).await?;
         while action == Action::Monitor && actions::is_in_transition(&root) {
@@ -668,6 +672,12 @@ impl SystemdClient {
 fn has_service_exited(unit: &str) -> bool {
     let link = format!("/run/systemd/units/invocation:{unit}");
     split_stem_and_type(unit).1 == "service" && !Path::new(&link).is_symlink()
+}
+
+/// A systemd that hangs removes no invocation link, so only the kernel knows of an exit.
+fn has_empty_cgroup(membership: RegistryMembership<'_>) -> bool {
+    let cgroup = membership.load_registry_entry().and_then(|entry| entry.cgroup);
+    cgroup.is_some_and(|cgroup| matches!(cgroup.is_populated(), Ok(false)))
 }
 
 fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {

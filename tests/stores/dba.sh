@@ -140,7 +140,7 @@ event_housekeeping() {
 			create table batch select seq n from seq_1_to_20000; alter table batch add index (n);
 			optimize table batch; drop table batch; flush logs'
 		;;
-	valkey:*) valkey-cli -e config rewrite && valkey-cli -e bgrewriteaof ;;
+	valkey:*) valkey-cli -e config rewrite && await valkey-cli -e bgrewriteaof ;;
 	esac
 }
 

@@ -76,7 +76,7 @@ impl From<RestartError> for RequestError {
                 (exit_code::NOT_NOW, remedy!("try again when all members and services are up"))
             }
             RestartError::ProgramCheck(_) => {
-                (exit_code::CONFIG, remedy!("correct the file, or install the previous release"))
+                (exit_code::CONFIG, remedy!("remove that cause, or install the previous release"))
             }
             RestartError::NodeTimesLengthened { .. } => {
                 (exit_code::UNSAFE, remedy!("write both into [cluster], and try again"))

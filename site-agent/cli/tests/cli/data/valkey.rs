@@ -241,11 +241,12 @@ fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
 
     // Rome gets another database, and another password.
     let password = scenario.data_dir(ROME).with_extension("password");
-    fs::remove_file(scenario.data_dir(ROME).join("tierce/primary")).unwrap();
     scenario.run_database_statement(
         ROME,
         "config set replica-read-only no\nset foreign 1\nfunction flush",
     );
+    // This file goes last. Without it, the unchanged copy would be fit to follow paris.
+    fs::remove_file(scenario.data_dir(ROME).join("tierce/primary")).unwrap();
     scenario.run_database_statement(ROME, "config set requirepass other");
     fs::write(&password, "other").unwrap();
     scenario.wait_for_status_text(PARIS, "another database");

@@ -418,8 +418,8 @@ impl Agent {
         }
     }
 
-    /// Awaits a slow step of a reload, and keeps renewing the lease meanwhile (S2). No ticket starts
-    /// until the reload has ended, because the reload has checked which tickets run.
+    /// Awaits a slow step of a reload, and keeps renewing the lease meanwhile (S2). No ticket
+    /// starts until the reload has ended, because the reload has checked which tickets run.
     async fn renew_while<T>(&mut self, step: impl Future<Output = T>) -> T {
         let is_start_or_fatal = |event: &MemberEvent| {
             matches!(

@@ -316,6 +316,7 @@ impl Op {
             Self::Signed(signed) => signed.memory_weight(),
             Self::Data { .. } => limits::DATA_OP_WEIGHT,
             Self::RecordSite { update, .. } => update.memory_weight(),
+            Self::RecordTicket { update, .. } => update.memory_weight(),
             _ => 1,
         }
     }

@@ -33,6 +33,7 @@ pub mod configuration;
 pub mod data;
 pub mod delegation;
 pub mod durable;
+pub mod endpoints;
 pub mod entry;
 pub mod failover;
 pub mod finding;

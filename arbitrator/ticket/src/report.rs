@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_remedy::{Remedy, Tierce};
 
+use crate::endpoints::EndpointReport;
 use crate::entry::Note;
 use crate::finding::{Cause, Finding};
 use crate::headroom::Lapse;
@@ -101,6 +102,8 @@ pub struct TicketRecord {
     /// The milliseconds that the last planned move from this site took, by destination.
     pub move_durations_ms: BTreeMap<MemberName, u64>,
     pub last_lapse: Option<Lapse>,
+    /// `None` as long as no site has reported an endpoint for the ticket.
+    pub endpoints: Option<EndpointReport>,
 }
 
 /// Sets one field of a [`TicketRecord`]. The fields have different writers, so no update replaces
@@ -115,6 +118,7 @@ pub enum TicketUpdate {
     DrilledAt(u64),
     Moved { to: MemberName, took_ms: u64 },
     Lapse(Lapse),
+    Endpoints(EndpointReport),
 }
 
 /// The result of starting the resources under one grant.
@@ -286,6 +290,7 @@ impl TicketUpdate {
                 fits_in_note(&fault.reason) && fault.remedy.as_deref().is_none_or(fits_in_note)
             }
             Self::Lapse(lapse) => lapse.duration <= MAX_INPUT_DURATION,
+            Self::Endpoints(report) => report.is_within_bounds(),
             Self::Start(None)
             | Self::Fault(None)
             | Self::Samba(None)
@@ -294,6 +299,11 @@ impl TicketUpdate {
             | Self::DrilledAt(_)
             | Self::Moved { .. } => true,
         }
+    }
+
+    /// Like [`SiteUpdate::memory_weight`].
+    pub(crate) fn memory_weight(&self) -> usize {
+        if let Self::Endpoints(report) = self { 1 + report.endpoints.len() } else { 1 }
     }
 }
 

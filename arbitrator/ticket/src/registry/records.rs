@@ -1,6 +1,7 @@
 //! Stores the sites' reports ([`crate::report`]) in the registry, and looks them up.
 
 use super::{Registry, RegistryEvent, SkipReason, Ticket};
+use crate::endpoints::EndpointReport;
 use crate::entry::ResolvedAttributeScope;
 use crate::ids::{MemberName, TicketId};
 use crate::limits::{MAX_EVACUATION_LOCKS, MAX_VOTERS};
@@ -58,6 +59,7 @@ impl Registry {
             TicketUpdate::Start(start) => record.start = start,
             TicketUpdate::Fault(fault) => record.fault = fault,
             TicketUpdate::Samba(samba) => record.samba = samba,
+            TicketUpdate::Endpoints(report) => record.endpoints = Some(report),
             TicketUpdate::Diverged(diverged) => record.diverged = diverged,
             TicketUpdate::Evacuated(evacuated) => record.evacuated = evacuated,
             TicketUpdate::Lapse(lapse) => record.last_lapse = Some(lapse),
@@ -96,6 +98,10 @@ impl Ticket {
     /// Returns the fault that a site has reported. It is out of date if the site has no session.
     pub fn reported_fault(&self, site: &MemberName) -> Option<Fault> {
         self.records.get(site)?.fault.clone()
+    }
+
+    pub fn endpoint_report(&self, site: &MemberName) -> Option<&EndpointReport> {
+        self.records.get(site)?.endpoints.as_ref()
     }
 
     /// Returns the time of the last passed drill, in seconds since 1970.

@@ -262,6 +262,14 @@ pub struct TicketView {
     pub warning: Option<Finding>,
     /// The longest network outage that never moves the ticket.
     pub blip_budget_ms: u64,
+    /// For each way in which a holder can fail to serve, the longest time until it begins to hand
+    /// the ticket to a fit site (G1). The times follow from the responding member's configuration.
+    /// Empty if the ticket does not move by itself.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub handover_bounds_ms: BTreeMap<String, u64>,
+    /// The ticket's probes at the responding member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<ProbeView>,
     /// The holder's headroom for this ticket's stop budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headroom: Option<HeadroomView>,
@@ -301,6 +309,19 @@ pub struct TicketView {
     /// The state of the ticket's Samba server, by site.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub samba: BTreeMap<String, SambaReport>,
+}
+
+/// A `[[ticket.probe]]` and its last result.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbeView {
+    pub url: String,
+    /// The certificate authorities of an HTTPS probe. `None` stands for those of the system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<std::path::PathBuf>,
+    /// Only the holder runs the probe, so it cannot follow the service through a drill.
+    pub is_holder_only: bool,
+    /// The last result for the operator, or the reason that the probe does not run.
+    pub state: String,
 }
 
 /// A route that follows a ticket.

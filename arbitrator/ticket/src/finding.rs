@@ -47,6 +47,8 @@ crate::keywords! {
         MemberLost = "member-lost",
         /// A member is connected and has no vote.
         NoVote = "no-vote",
+        /// A probe or a gate handler fails, but the fault may lie with the site that runs it.
+        ProbeFailed = "probe-failed",
         /// A standby could not run the service.
         StandbyUnfit = "standby-unfit",
         /// The service would not move by itself if its site were lost.

@@ -91,6 +91,9 @@ pub enum SiteUpdate {
 pub struct TicketRecord {
     pub start: Option<StartReport>,
     pub fault: Option<Fault>,
+    /// The site's probe of the service fails (G3). Its term is that of the probed grant, which
+    /// another site may hold.
+    pub probe_failure: Option<Fault>,
     /// Set if a Samba server runs under the ticket, so that the sites can compare their servers.
     pub samba: Option<SambaReport>,
     /// Both sites of a pair held the ticket during a partition, and this site yielded.
@@ -119,6 +122,7 @@ pub enum TicketUpdate {
     Moved { to: MemberName, took_ms: u64 },
     Lapse(Lapse),
     Endpoints(EndpointReport),
+    ProbeFailure(Option<Fault>),
 }
 
 /// The result of starting the resources under one grant.
@@ -286,13 +290,14 @@ impl TicketUpdate {
             Self::Start(Some(StartReport { result: Err(StartFailure(reason)), .. }))
             | Self::Samba(Some(SambaReport::Unreadable(reason))) => fits_in_note(reason),
             Self::Samba(Some(SambaReport::Digests(digests))) => digests.len() <= MAX_SAMBA_DIGESTS,
-            Self::Fault(Some(fault)) => {
+            Self::Fault(Some(fault)) | Self::ProbeFailure(Some(fault)) => {
                 fits_in_note(&fault.reason) && fault.remedy.as_deref().is_none_or(fits_in_note)
             }
             Self::Lapse(lapse) => lapse.duration <= MAX_INPUT_DURATION,
             Self::Endpoints(report) => report.is_within_bounds(),
             Self::Start(None)
             | Self::Fault(None)
+            | Self::ProbeFailure(None)
             | Self::Samba(None)
             | Self::Diverged(_)
             | Self::Evacuated(_)
@@ -364,6 +369,6 @@ mod tests {
         assert_eq!(postcard::to_stdvec(&fault).unwrap(), [1, 1, 7, 6, 1, b'a', 1, 1, b'b']);
         let site =
             postcard::to_stdvec(&site_report_update(vec![finding], NameList::TooLong)).unwrap();
-        assert_eq!(site, [0, 1, 2, 19, 0, 1, b'a', 1, b'b', 1, 0, 0, 1]);
+        assert_eq!(site, [0, 1, 2, 20, 0, 1, b'a', 1, b'b', 1, 0, 0, 1]);
     }
 }

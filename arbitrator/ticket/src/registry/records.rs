@@ -58,6 +58,7 @@ impl Registry {
         match update.clone() {
             TicketUpdate::Start(start) => record.start = start,
             TicketUpdate::Fault(fault) => record.fault = fault,
+            TicketUpdate::ProbeFailure(failure) => record.probe_failure = failure,
             TicketUpdate::Samba(samba) => record.samba = samba,
             TicketUpdate::Endpoints(report) => record.endpoints = Some(report),
             TicketUpdate::Diverged(diverged) => record.diverged = diverged,
@@ -102,6 +103,13 @@ impl Ticket {
 
     pub fn endpoint_report(&self, site: &MemberName) -> Option<&EndpointReport> {
         self.records.get(site)?.endpoints.as_ref()
+    }
+
+    /// Returns the failure that a site's probes have found under the ticket's latest grant. It is
+    /// out of date if the site has no session.
+    pub fn reported_probe_failure(&self, site: &MemberName) -> Option<&Fault> {
+        let failure = self.records.get(site)?.probe_failure.as_ref();
+        failure.filter(|failure| failure.term() == Some(self.last_term))
     }
 
     /// Returns the time of the last passed drill, in seconds since 1970.

@@ -84,6 +84,8 @@ impl AgentSnapshot {
             safeguards: status.map(|r| r.protection_assessment.safeguards()).unwrap_or_default(),
             warning: status.and_then(|r| r.protection_assessment.most_severe_warning()),
             blip_budget_ms: saturating_millis(blip_budget),
+            handover_bounds_ms: BTreeMap::new(),
+            probes: Vec::new(),
             headroom: ticket
                 .holder()
                 .filter(|_| is_known)

@@ -250,7 +250,7 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
         assert_eq!(daemon.terminate().0.code(), Some(0));
         let daemon = ArbitratorProcess::start_with(&data, &listen, &[], &[]);
         let state = daemon.tenant_state("full");
-        assert!(state.contains("2048 KiB are needed to start"), "{state}");
+        assert!(state.contains("2048 KiB are needed"), "{state}");
         assert!(state.contains("restarts automatically"), "the next step is missing: {state}");
 
         // The tenant recovers automatically each time that space is freed.

@@ -24,7 +24,10 @@ pub fn find_voter_fault(member: &MemberView) -> Option<Finding> {
     if !member.connected {
         let daemon = if member.role == Role::Site { "agent" } else { "arbitrator" };
         let text = format!("{name} cannot be reached; another loss may stop the services");
-        let next_step = remedy!("check the link; at {name}: systemctl status tierce-{daemon}");
+        let address = member.addresses.first().unwrap_or(name);
+        let next_step = remedy!(
+            "at {name}: systemctl status tierce-{daemon}; if it runs, let UDP to {address} pass"
+        );
         return Some(Finding::new(Severity::Degraded, Cause::MemberLost, text, next_step));
     }
     if member.voting_status != VotingStatus::Voter {
@@ -49,7 +52,7 @@ pub fn distrusted_clock_finding() -> Finding {
 /// A member with a stalled disk still renews leases, but cannot vote for a failover (S3).
 pub fn stalled_disk_finding(member: &str) -> Finding {
     let text = format!("the disk of {member} is stalled; a failover may be impossible");
-    let next_step = remedy!("at {member}: thaw or repair the disk of the data directory");
+    let next_step = remedy!("at {member}: thaw, free up or repair the disk of the data directory");
     Finding::new(Severity::Degraded, Cause::NoVote, text, next_step)
 }
 

@@ -98,6 +98,21 @@ async fn long_cut_ends_connection_as_idle_and_heals_quickly() {
 }
 
 #[tokio::test]
+async fn only_path_that_drops_handshakes_but_passes_renewals_is_named() {
+    let (site, arb, proxy) = connect_through_proxy().await;
+    keep_silent_connections(&site);
+    keep_silent_connections(&arb);
+    // The first two limits are the UDP payloads that fit the MTUs 1,280 and 1,200.
+    for (max_payload, expected) in
+        [(1_232, vec![]), (1_172, vec![arb.identity.name.clone()]), (0, vec![])]
+    {
+        proxy.limit_payload(max_payload);
+        let peers = site.link.find_peers_with_small_mtu(&site.identity.tenant).await;
+        assert_eq!(peers, expected, "at {max_payload} bytes");
+    }
+}
+
+#[tokio::test]
 async fn connection_follows_nat_rebinding() {
     let (mut site, mut arb, proxy) = connect_through_proxy().await;
     for _ in 0..10 {

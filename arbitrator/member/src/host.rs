@@ -265,6 +265,10 @@ impl Host {
         let member = restore_member(&options, journal_info, &recovered.records)?;
         let inputs = self.register_member(&options, &identity)?;
         let (completion_tx, completions) = mpsc::channel(JOURNAL_COMPLETION_QUEUE_CAPACITY);
+        // A site that ended would stop its services. An arbitrator's other tenants must not wait.
+        if identity.role == tierce_link::Role::Site {
+            self.journal_writer.wait_on_full_disk();
+        }
         // Hold the lock while registering, so that the sender is in the map before the store's
         // first completion arrives.
         let mut routes = lock(&self.completion_senders_by_store);

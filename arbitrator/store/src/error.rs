@@ -34,9 +34,8 @@ pub enum StoreError {
     /// A write failed with `ENOSPC`, `EDQUOT` or `EFBIG`.
     #[error("no space left while {operation} {file}", file = .file.display())]
     Full { operation: &'static str, file: PathBuf },
-    /// `check_free_space` found too little space to open the store. A voter that started now could
-    /// fail at its next write.
-    #[error("no space left in {dir}: {} KiB are free, and {} KiB are needed to start",
+    /// `check_free_space` found too little space to open or grow the store.
+    #[error("no space left in {dir}: {} KiB are free, and {} KiB are needed",
             .free_bytes >> 10, MIN_FREE_BYTES >> 10, dir = .dir.display())]
     InsufficientSpace { dir: PathBuf, free_bytes: u64 },
     #[error("{operation} {file} failed: {source}", file = .file.display())]

@@ -91,9 +91,7 @@ impl SectorCodec {
 
     /// Splits a batch into checksummed sectors, and pads the result with zeros to whole blocks.
     pub(crate) fn encode_blocks(self, first_position: u64, tag: u64, bytes: &[u8]) -> Vec<u8> {
-        let sectors = bytes.len().div_ceil(SECTOR_DATA_BYTES);
-        let size = (sectors * SECTOR_BYTES).next_multiple_of(BLOCK_BYTES as usize);
-        let mut sealed = vec![0; size];
+        let mut sealed = vec![0; sealed_size(bytes.len())];
         let slots = sealed.chunks_exact_mut(SECTOR_BYTES);
         for ((position, data), slot) in
             (first_position..).zip(bytes.chunks(SECTOR_DATA_BYTES)).zip(slots)
@@ -102,6 +100,11 @@ impl SectorCodec {
         }
         sealed
     }
+}
+
+/// The bytes of the whole blocks that `data_bytes` of data take on disk.
+pub(crate) fn sealed_size(data_bytes: usize) -> usize {
+    (data_bytes.div_ceil(SECTOR_DATA_BYTES) * SECTOR_BYTES).next_multiple_of(BLOCK_BYTES as usize)
 }
 
 #[cfg(test)]

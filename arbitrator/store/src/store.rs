@@ -19,13 +19,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::control::{self, ControlRecord};
-use crate::disk::{damage_error, io_error, sync_dir, write_zeros};
+use crate::disk::{check_free_space, damage_error, io_error, sync_dir, write_zeros};
 use crate::error::StoreError;
 use crate::ids::{Owner, SegmentNo, Seq, StoreUuid};
 use crate::limits;
 use crate::pulse::{AckWatermark, PulseFile};
-use crate::record::{OwnedRecord, RecordRef, encode_batch};
+use crate::record::{OwnedRecord, RecordRef, checked_batch_size, encode_batch};
 use crate::replay::Replay;
+use crate::sector::sealed_size;
 use crate::segment::{self, NewSegment, OpenSegment, ScanStep, SegmentHeader, SegmentReader};
 
 const CREATION_MARKER_FILE: &str = "creating";
@@ -425,6 +426,24 @@ impl Store {
     /// error poisons the store, and all later calls return `Poisoned`.
     pub fn append(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
         self.write_or_poison(|store| store.append_batch(records))
+    }
+
+    /// Checks without a write that the disk has room for appending `records`. Space that the live
+    /// segment has preallocated counts, even on a full disk.
+    pub(crate) fn check_space_for_append(
+        &self,
+        records: &[RecordRef<'_>],
+    ) -> Result<(), StoreError> {
+        // The append itself reports an oversized batch.
+        let size = sealed_size(checked_batch_size(records).unwrap_or(0)) as u64;
+        if self.live_segment.append_offset + size <= self.live_segment.file_size {
+            return Ok(());
+        }
+        self.check_free_space()
+    }
+
+    pub(crate) fn check_free_space(&self) -> Result<(), StoreError> {
+        check_free_space(&self.dir)
     }
 
     /// Starts a new segment with `records`, which must contain everything that recovery needs.

@@ -12,9 +12,10 @@
 //! - Once a store has failed, all its batches fail (R6). Other stores are not affected.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::ids::Seq;
@@ -23,6 +24,8 @@ use crate::record::{OwnedRecord, RecordRef, checked_batch_size};
 use crate::store::Store;
 use crate::sync::{AtomicU64, Builder, JoinHandle, Mutex, MutexGuard};
 use crate::sync::{Receiver, SyncSender, sync_channel};
+
+const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Valid only for the `Writer` that issued it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -64,6 +67,7 @@ pub struct Writer {
     queue: Option<SyncSender<WriteCommand>>,
     newly_registered_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
     next_key: AtomicU64,
+    waits_for_space: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -87,10 +91,11 @@ impl Writer {
         on_completion: impl FnMut(WriteCompletion) + Send + 'static,
     ) -> std::io::Result<Writer> {
         let (queue, commands) = sync_channel(queue_capacity.max(1));
-        let new_stores = Arc::default();
+        let (new_stores, waits_for_space) = (Arc::default(), Arc::default());
         let worker = WriterThread {
             stores: BTreeMap::new(),
             newly_registered_stores: Arc::clone(&new_stores),
+            waits_for_space: Arc::clone(&waits_for_space),
             on_completion: Box::new(on_completion),
         };
         let thread = Builder::new().name("tierce-journal".to_owned()).spawn(move || {
@@ -103,8 +108,16 @@ impl Writer {
             queue: Some(queue),
             newly_registered_stores: new_stores,
             next_key,
+            waits_for_space,
             thread: Some(thread),
         })
+    }
+
+    /// From now on, a write that needs more space on a full disk waits for it, and does not fail.
+    /// All stores wait behind that write, as on a stalled disk (S3). Dropping the writer ends the
+    /// wait.
+    pub fn wait_on_full_disk(&self) {
+        self.waits_for_space.store(true, Ordering::Relaxed);
     }
 
     /// Bypasses the queue, so registration succeeds even when the queue is full.
@@ -176,6 +189,7 @@ impl Writer {
 
     fn close_and_join(&mut self) {
         self.queue = None;
+        self.waits_for_space.store(false, Ordering::Relaxed);
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -199,6 +213,7 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct WriterThread {
     stores: BTreeMap<StoreKey, Store>,
     newly_registered_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
+    waits_for_space: Arc<AtomicBool>,
     on_completion: Box<dyn FnMut(WriteCompletion) + Send>,
 }
 
@@ -227,6 +242,7 @@ impl WriterThread {
         let records = commands.iter().flat_map(|c| &c.records).map(OwnedRecord::as_record_ref);
         let records: Vec<RecordRef<'_>> = records.collect();
 
+        self.wait_for_space(key, kind, &records);
         let result = match (self.store_mut(key), kind) {
             (None, _) => Err(StoreError::Poisoned { cause: Arc::from("it is closed") }),
             (Some(_), WriteKind::Close) => Ok(self.close_store(key)),
@@ -244,6 +260,23 @@ impl WriterThread {
             let result = result.clone().map(|last| Seq(last.0 - later_records));
             let WriteCommand { store, batch_id, kind, .. } = command;
             (self.on_completion)(WriteCompletion { store, batch_id, kind, result });
+        }
+    }
+
+    /// Waits before the write, because a write that has failed must not be repeated (R6).
+    fn wait_for_space(&mut self, key: StoreKey, kind: WriteKind, records: &[RecordRef<'_>]) {
+        let mut is_logged = false;
+        while self.waits_for_space.load(Ordering::Relaxed) {
+            let check = match (self.store_mut(key), kind) {
+                (Some(store), WriteKind::Append) => store.check_space_for_append(records),
+                (Some(store), WriteKind::Checkpoint) => store.check_free_space(),
+                _ => Ok(()),
+            };
+            let Err(reason) = check else { return };
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(%reason, "the journal waits for disk space");
+            }
+            std::thread::sleep(FREE_SPACE_POLL_INTERVAL);
         }
     }
 

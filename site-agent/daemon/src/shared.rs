@@ -100,6 +100,7 @@ pub(crate) struct AgentState {
     pub(crate) cluster_object_names: Vec<String>,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_stalled: bool,
+    pub(crate) peers_with_small_mtu: Vec<MemberName>,
     /// Keyed by ticket name.
     pub(crate) missing_prerequisites: BTreeMap<String, MissingPrerequisites>,
     /// Keyed by the site that the faulty devices should fence.

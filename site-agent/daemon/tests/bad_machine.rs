@@ -1,6 +1,6 @@
 //! Tests agent processes on a machine with a faulty clock, disk or firewall. A wall clock step must
-//! have no effect, a holder with a drifting clock must stop its services, and a full disk must stop
-//! the agent and its services. docs/specification.md lists the faults and their tests.
+//! have no effect, a holder with a drifting clock must stop its services, and so must one whose
+//! disk fails. docs/specification.md lists the faults and their tests.
 //!
 //! The tests manipulate clocks by preloading libfaketime.
 
@@ -216,11 +216,10 @@ fn address_assigned_and_gate_open() -> (bool, bool) {
     (address, rules.contains("192.0.2.10 timeout") || rules.contains("192.0.2.10 expires"))
 }
 
-#[test]
-fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
-    use std::io::Write as _;
-    if !has_root_and_dummy_agent() {
-        return;
+/// Returns a cluster in which rome serves, with its store on a disk of its own.
+fn start_holder_with_own_disk() -> Option<(AgentCluster, tierce_rig::Disk)> {
+    if !has_root_and_dummy_agent() || !tierce_rig::has_root_and_programs(&["/sbin/mkfs.ext4"]) {
+        return None;
     }
     unshare_namespaces();
     let [paris, rome] = SITES;
@@ -231,16 +230,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
         }
         _ => text,
     });
-    let store = cluster.temp_path("rome/store");
-    fs::create_dir_all(&store).expect("made");
-    nix::mount::mount(
-        Some("tmpfs"),
-        &store,
-        Some("tmpfs"),
-        nix::mount::MsFlags::empty(),
-        Some("size=8m,mode=0700"),
-    )
-    .expect("mounted");
+    let disk = tierce_rig::Disk::new(&cluster.temp_path("rome/store")).expect("a disk");
     for site in SITES {
         cluster.start_agent(site);
     }
@@ -248,35 +238,53 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     expect_reply(&cluster, paris, &grant_request(rome, 20_000), "done");
     assert!(cluster.resource_runs_at(rome));
     assert_eq!(address_assigned_and_gate_open(), (true, true));
+    Some((cluster, disk))
+}
 
-    let mut filler = fs::File::create(store.join("filler")).expect("made");
-    while filler.write_all(&[0x5a; 4_096]).is_ok() {}
-    // Force journal writes: rome must persist each decision before acknowledging it.
-    let deadline = Instant::now() + WAIT_TIMEOUT * 3;
-    let padding = "x".repeat(200);
-    let mut n = 0;
-    while cluster.agent_is_alive(rome) {
-        assert!(
-            Instant::now() < deadline,
-            "the agent survives a full disk\n{}",
-            cluster.log_tails()
-        );
-        n += 1;
+#[test]
+fn holder_with_full_disk_serves_on_and_catches_up_when_space_is_free() {
+    let Some((mut cluster, disk)) = start_holder_with_own_disk() else { return };
+    let [paris, rome] = SITES;
+    let term = fetch_web_ticket(&cluster, paris)["term"].clone();
+    disk.fill().expect("filled");
+    // Each decision takes a block of the space that the journal has preallocated.
+    for n in 0..50 {
         let request = json!({
-            "ask": "set-attribute", "site": rome, "ticket": null,
-            "name": format!("a{}", n % 40), "value": format!("{padding}{n}"),
+            "ask": "set-attribute", "site": paris, "ticket": null,
+            "name": "counter", "value": n.to_string(),
         });
         let _ = cluster.control_request(paris, &request);
-        cluster.assert_no_overlap();
     }
+    let is_stalled = |status: &Value| status.to_string().contains("the disk of rome is stalled");
+    wait_for_status(&cluster, paris, "the finding", is_stalled);
+    assert!(cluster.read_log(rome).contains("the journal waits for disk space"));
+    assert!(cluster.resource_runs_at(rome), "{}", cluster.log_tails());
+
+    disk.remove_filler().expect("removed");
+    wait_for_status(&cluster, paris, "the end of the stall", |status| !is_stalled(status));
+    assert!(cluster.agent_is_alive(rome) && cluster.resource_runs_at(rome));
+    assert_eq!(fetch_web_ticket(&cluster, paris)["term"], term);
+}
+
+#[test]
+fn failed_write_shuts_gate_and_stops_agent_which_then_waits_for_space() {
+    let Some((mut cluster, disk)) = start_holder_with_own_disk() else { return };
+    let [paris, rome] = SITES;
+    disk.cut_power().expect("all further writes fail");
+    Wait::new("the agent's end", WAIT_TIMEOUT).with_interval(Duration::from_millis(50)).until(
+        || {
+            cluster.assert_no_overlap();
+            !cluster.agent_is_alive(rome)
+        },
+    );
     let (address, gate) = address_assigned_and_gate_open();
     assert_eq!((address, gate), (false, false), "after its end\n{}", cluster.log_tails());
     assert!(!cluster.resource_runs_at(rome), "it still runs\n{}", cluster.log_tails());
     assert_eq!(cluster.wait_for_exit(rome), Some(1), "{}", cluster.log_tails());
     let log = cluster.read_log(rome);
     for expected in [
-        "member stopped voting: no space left",
-        "free space: the voter restarts automatically",
+        "member stopped voting",
+        "read the kernel log for this disk",
         "stopping all resources after a fatal error",
     ] {
         assert!(log.contains(expected), "{expected:?} was not logged\n{log}");
@@ -288,6 +296,8 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
         first_ticket_holder(s) == Some(paris)
     });
     wait_for_status(&cluster, paris, "it runs elsewhere", |_| cluster.resource_runs_at(paris));
+    disk.remount().expect("mounted");
+    disk.fill().expect("filled");
 
     // After a restart the agent waits for disk space, reports that, and still obeys SIGTERM. Once
     // space is free, it resumes from its acknowledged state.
@@ -296,7 +306,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
         Wait::new("the log names the lack of space", WAIT_TIMEOUT)
             .with_interval(Duration::from_millis(50))
             .with_diagnostics(|| cluster.log_tails())
-            .until(|| cluster.read_log(rome).matches("KiB are needed to start").count() >= starts);
+            .until(|| cluster.read_log(rome).matches("KiB are needed").count() >= starts);
         assert!(cluster.agent_is_alive(rome), "it does not wait\n{}", cluster.log_tails());
         let reply =
             expect_reply(&cluster, rome, &json!({"ask": "status", "linear": false}), "error");
@@ -308,8 +318,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
             assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
         }
     }
-    drop(filler);
-    fs::remove_file(store.join("filler")).expect("removed");
+    disk.remove_filler().expect("removed");
     wait_for_status(&cluster, paris, "rome has begun", |_| {
         cluster.read_log(rome).contains("space is available")
     });
@@ -453,4 +462,36 @@ fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
     capture_stdout(&["nft", "delete table inet tierce"]);
     wait_for_status(&cluster, paris, "the end of the finding", |status| !has_finding(status));
     assert!(is_guarded());
+}
+
+#[test]
+fn small_mtu_is_named_and_restart_is_refused_until_it_is_raised() {
+    if !has_root_and_dummy_agent() {
+        return;
+    }
+    unshare_namespaces();
+    let [paris, _] = SITES;
+    let mut cluster = AgentCluster::new(|_, text| with_lan_profile(&text));
+    for site in SITES {
+        cluster.start_agent(site);
+    }
+    wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+
+    capture_stdout(&[
+        "nft",
+        "table inet mtu { chain input { type filter hook input priority 0; \
+         udp length 1181-1500 drop; }; }",
+    ]);
+    let restart = json!({"ask": "restart", "mode": "dry-run"});
+    let reply = expect_reply(&cluster, paris, &restart, "error");
+    assert!(reply.to_string().contains("drops large packets"), "{reply}");
+    Wait::new("the finding", Duration::from_secs(40))
+        .with_interval(Duration::from_millis(200))
+        .until(|| fetch_status(&cluster, paris).to_string().contains("drops large packets"));
+    assert!(cluster.resource_runs_at(paris));
+
+    capture_stdout(&["nft", "delete table inet mtu"]);
+    let reply = cluster.control_request(paris, &restart);
+    assert!(!reply.to_string().contains("drops large packets"), "{reply}");
 }

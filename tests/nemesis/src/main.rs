@@ -236,12 +236,12 @@ fn run_random_rounds(
         }
     }
     let (writes, versions) = (rig.shared_store.writes(), rig.cluster.wire_version_counts());
-    let full_disk_stops: usize = rig.cluster.disk_full_stop_counts().iter().sum();
+    let full_disk_errors: usize = rig.cluster.full_disk_error_counts().iter().sum();
     let refused = writes.iter().filter(|w| !w.was_accepted).count();
     println!("\n{stats}");
     println!(
-        "{:.0} s; {} writes to the shared store, {refused} refused; {full_disk_stops} times a \
-         full disk stopped a member; connections: {}",
+        "{:.0} s; {} writes to the shared store, {refused} refused; {full_disk_errors} times a \
+         member lacked disk space; connections: {}",
         started_at.elapsed().as_secs_f64(),
         writes.len(),
         versions.iter().map(|(v, n)| format!("{n} {v}")).collect::<Vec<_>>().join(", "),
@@ -260,7 +260,7 @@ fn run_random_rounds(
     summary["writes"] = json!(writes.len());
     summary["refused"] = json!(refused);
     summary["connections"] = json!(versions);
-    summary["stopped_by_full_disks"] = json!(full_disk_stops);
+    summary["full_disk_errors"] = json!(full_disk_errors);
     log_json(summary)?;
     Ok(stats.failed_rounds() == 0 && missed.is_empty())
 }
@@ -269,9 +269,9 @@ fn run_random_rounds(
 fn coverage_gaps(rig: &FaultRig, kinds: &[FaultKind], stats: &RunStats) -> Vec<String> {
     let mut missed = stats.undercovered_kinds();
     if kinds.contains(&FaultKind::FullDisk)
-        && rig.cluster.disk_full_stop_counts().iter().all(|stops| *stops == 0)
+        && rig.cluster.full_disk_error_counts().iter().all(|count| *count == 0)
     {
-        missed.push("a member stopped by a full disk".to_owned());
+        missed.push("a write to a full disk".to_owned());
     }
     missed
 }

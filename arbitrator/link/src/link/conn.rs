@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::hello::{ConnectionOrigin, Hello};
 use super::liveness::{Liveness, LivenessTracker};
+use super::mtu_probe::{self, EchoCounts};
 use super::state::LinkState;
 use super::{ConnId, LinkEvent, congestion};
 use crate::budget::TenantBudget;
@@ -39,6 +40,7 @@ pub(super) struct PeerConnection {
     pub(super) liveness: Mutex<LivenessTracker>,
     /// The value of the latest `Reachability` event.
     pub(super) is_reachable: AtomicBool,
+    pub(super) echo_counts: watch::Sender<EchoCounts>,
     local_close_reason: Mutex<Option<DisconnectReason>>,
 }
 
@@ -70,6 +72,7 @@ impl PeerConnection {
             queued_frame_bytes: AtomicUsize::new(0),
             liveness: Mutex::default(),
             is_reachable: AtomicBool::new(true),
+            echo_counts: watch::Sender::default(),
             local_close_reason: Mutex::default(),
         };
         (Arc::new(conn), frame_rx)
@@ -163,8 +166,11 @@ async fn read_datagrams(
             Err(error) => return error,
         };
         let len = bytes.len();
-        let bytes =
-            if bucket.try_take(Instant::now()) { budget.try_admit_datagram(bytes) } else { None };
+        let is_within_rate = bucket.try_take(Instant::now());
+        if is_within_rate && mtu_probe::handle_datagram(conn, &bytes) {
+            continue;
+        }
+        let bytes = if is_within_rate { budget.try_admit_datagram(bytes) } else { None };
         let Some(bytes) = bytes else {
             Counters::increment(&counters.datagrams_over_quota);
             Counters::increment(&budget.counters.datagrams_over_quota);

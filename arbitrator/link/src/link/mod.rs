@@ -29,6 +29,7 @@ pub(crate) mod crl_exchange;
 mod dial;
 mod hello;
 mod liveness;
+mod mtu_probe;
 mod rate_limited_socket;
 mod source;
 mod state;

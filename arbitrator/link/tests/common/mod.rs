@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
@@ -232,7 +232,8 @@ impl KillableMember {
 /// is notified.
 pub struct UdpProxy {
     pub addr: SocketAddr,
-    is_blocked: Arc<AtomicBool>,
+    /// Larger packets are dropped.
+    max_payload: Arc<AtomicUsize>,
     /// Makes the client appear under a new port, as a NAT does.
     pub rebind: Arc<tokio::sync::Notify>,
 }
@@ -241,10 +242,10 @@ impl UdpProxy {
     pub async fn spawn(target: SocketAddr) -> Self {
         let front = Arc::new(UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap());
         let addr = front.local_addr().unwrap();
-        let is_blocked = Arc::new(AtomicBool::new(false));
+        let max_payload = Arc::new(AtomicUsize::new(usize::MAX));
         let rebind = Arc::new(tokio::sync::Notify::new());
         let task_rebind = rebind.clone();
-        let task_blocked = is_blocked.clone();
+        let limit = max_payload.clone();
         tokio::spawn(async move {
             let mut back = UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap();
             let mut client: Option<SocketAddr> = None;
@@ -257,26 +258,30 @@ impl UdpProxy {
                     }
                     Ok((n, from)) = front.recv_from(&mut client_buf) => {
                         client = Some(from);
-                        if !task_blocked.load(Ordering::Relaxed) {
+                        if n <= limit.load(Ordering::Relaxed) {
                             let _ = back.send_to(&client_buf[..n], target).await;
                         }
                     }
                     Ok((n, _)) = back.recv_from(&mut server_buf) => {
-                        if let (Some(to), false) = (client, task_blocked.load(Ordering::Relaxed)) {
+                        if let (Some(to), true) = (client, n <= limit.load(Ordering::Relaxed)) {
                             let _ = front.send_to(&server_buf[..n], to).await;
                         }
                     }
                 }
             }
         });
-        Self { addr, is_blocked, rebind }
+        Self { addr, max_payload, rebind }
+    }
+
+    pub fn limit_payload(&self, bytes: usize) {
+        self.max_payload.store(bytes, Ordering::Relaxed);
     }
 
     pub fn block_traffic(&self) {
-        self.is_blocked.store(true, Ordering::Relaxed);
+        self.limit_payload(0);
     }
 
     pub fn restore_traffic(&self) {
-        self.is_blocked.store(false, Ordering::Relaxed);
+        self.limit_payload(usize::MAX);
     }
 }

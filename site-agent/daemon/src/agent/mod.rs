@@ -35,6 +35,7 @@ mod headroom;
 mod health_publisher;
 mod known_sites;
 mod ledger_events;
+pub(crate) mod path_mtu;
 mod report_listener;
 mod runner_bridge;
 mod shutdown;

@@ -4,9 +4,8 @@
 //! control socket → metrics. The lock on the data directory proves that the previous agent on this
 //! node has exited. That allows this agent to take over its session.
 //!
-//! An agent exits when its disk is full (R6), and its service manager restarts it. If the disk were
-//! still full, the agent would fail again at its next write, and after a few restarts the service
-//! manager would give up. The agent therefore waits for free space before it starts.
+//! An agent waits for free space before it starts. On a full disk it could not write its session,
+//! and its service manager would give up after a few restarts.
 
 use std::fs::{DirBuilder, File};
 use std::os::linux::net::SocketAddrExt as _;
@@ -306,6 +305,7 @@ pub(super) async fn start_agent(
     tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
     tokio::spawn(crate::heap::trim_after_growth());
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
+    tokio::spawn(super::path_mtu::monitor_path_mtus(shared.clone()));
     let weak_shared = Arc::downgrade(&shared);
     shared.host.link().serve_reports(Arc::new(move |_| {
         weak_shared

@@ -14,11 +14,13 @@ use tierce_config::{Config, SiteKind};
 use tierce_remedy::{Tierce, remedy};
 use tierce_sys::process::ProgramRunner;
 use tierce_sys::program;
+use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::{Input, RestartObstacle, check_restart_budget};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::agent::path_mtu::find_peers_with_small_mtu;
 use crate::control::response::{RequestError, error_view, exit_code};
 use crate::format::saturating_millis;
 use crate::runner::{LocalTicketStatus, RunPhase};
@@ -56,6 +58,8 @@ enum RestartError {
     InTransition(String),
     #[error("the agent itself announces the route of {0}, so the routers would drop it")]
     BuiltInRoute(String),
+    #[error("the path to {0} drops large packets, so the new agent could not connect")]
+    SmallMtu(MemberName),
     #[error(transparent)]
     Member(#[from] RestartObstacle),
 }
@@ -80,6 +84,9 @@ impl From<RestartError> for RequestError {
             }
             RestartError::NodeTimesLengthened { .. } => {
                 (exit_code::UNSAFE, remedy!("write both into [cluster], and try again"))
+            }
+            RestartError::SmallMtu(_) => {
+                (exit_code::UNSAFE, remedy!("raise the path's MTU to 1280, and try again"))
             }
             RestartError::RootTicket => {
                 (exit_code::UNSAFE, remedy!("rebuild the initramfs, and reboot"))
@@ -108,6 +115,7 @@ pub(crate) async fn handle_request(
     let new_config = check_installed_program(config_path).await?;
     check_settings(config, &new_config)?;
     if let Some(agent) = active_agent {
+        check_paths_carry_handshakes(agent).await?;
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while let Err(error) = prepare_active_agent(agent, &new_config, mode).await {
             if !error.is_transient() || Instant::now() >= deadline {
@@ -188,6 +196,25 @@ fn check_settings(old: &Config, new: &Config) -> Result<(), RestartError> {
         }
     }
     Ok(())
+}
+
+/// Fails if a small MTU would leave the next agent without a majority.
+async fn check_paths_carry_handshakes(agent: &AgentContext) -> Result<(), RestartError> {
+    let unusable = find_peers_with_small_mtu(agent).await;
+    let Some(first) = unusable.first().cloned() else { return Ok(()) };
+    let peers = agent.host.connected_peers(&agent.config().tenant);
+    let keeps_majority = agent.member.inspect(move |member, _| {
+        let voters = &member.ledger()?.configuration().0.voters;
+        let is_usable = |name: &MemberName| {
+            let is_connected = peers.iter().any(|p| p.identity.name.as_str() == name.as_str());
+            *name == member.settings().name || is_connected && !unusable.contains(name)
+        };
+        Some(voters.values().filter(|voter| is_usable(&voter.name)).count() * 2 > voters.len())
+    });
+    match keeps_majority.await.flatten() {
+        Some(true) => Ok(()),
+        _ => Err(RestartError::SmallMtu(first)),
+    }
 }
 
 /// Passes the leadership on, and returns right after a renewal, which leaves the most lease time.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tierce_api::control::ResourceState;
+use tierce_api::control::{MemberView, ResourceState};
 use tierce_api::finding::Severity::{Critical, Degraded, Unknown};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::health;
@@ -507,7 +507,8 @@ impl AgentSnapshot {
                     Tierce::SitesRemove(&name)
                 );
                 findings.push(degraded(Cause::MemberLost, text, remedy));
-            } else if let Some(finding) = health::find_voter_fault(&member) {
+            } else if let Some(mut finding) = health::find_voter_fault(&member) {
+                finding.remedy = self.blocked_path_remedy(&member).unwrap_or(finding.remedy);
                 findings.push(finding);
             }
             for other in &member.unreachable_voters {
@@ -526,6 +527,15 @@ impl AgentSnapshot {
             ));
         }
         findings
+    }
+
+    /// Returns `None` unless another member reaches `member`, while this site does not.
+    fn blocked_path_remedy(&self, member: &MemberView) -> Option<Remedy> {
+        let name = Some(&member.name).filter(|_| !member.connected)?;
+        let mut links = self.local.peer_links.iter();
+        let (witness, _) = links.find(|(_, peers)| peers.iter().any(|p| p.as_str() == name))?;
+        let (local, address) = (&self.member_state.local_name, member.addresses.first()?);
+        Some(remedy!("{witness} reaches it, so let UDP pass between {local} and {address}"))
     }
 
     /// Reports held tickets that agent.toml lacks. A configuration with no tickets at all gets no
@@ -580,13 +590,19 @@ impl AgentSnapshot {
         }
         if local.is_disk_full {
             let remedy = remedy!("free some space: df {}", self.config.data.display());
-            let text = "the disk is full, and the next decision may stop the agent";
+            let text = "the disk is full, so this site may be unable to vote";
             findings.push(Finding::site_fault(text, remedy));
         }
         findings
             .extend(local.certificate_days_remaining().and_then(health::check_certificate_expiry));
         findings.extend(local.fence_device_findings.iter().chain(&local.runner.findings).cloned());
         findings.extend(local.resolver_finding.clone());
+        findings.extend(local.peers_with_small_mtu.first().map(|peer| {
+            Finding::site_fault(
+                format!("the path to {peer} drops large packets, so a new connection would fail"),
+                remedy!("raise its MTU to 1280; test it with: ping -M do -s 1232 ADDRESS"),
+            )
+        }));
         if let Some(lease) = self.member_state.ledger_timing()
             && let Some(token) = self.config.required_token_timeout(lease)
         {

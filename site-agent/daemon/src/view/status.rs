@@ -230,7 +230,10 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
     }
     match (&member_state.participation, &member_state.ledger_configuration) {
         (Participation::NoCluster, _) => {
-            remedy!("start the other members; to see which are missing: {}", Tierce::Sites)
+            remedy!(
+                "start the other members, and let UDP pass; to see which are missing: {}",
+                Tierce::Sites
+            )
         }
         (Participation::OutOfService(Alarm::StoreRolledBack { .. }), _) => {
             remedy!(

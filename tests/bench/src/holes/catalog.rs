@@ -176,7 +176,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         hole_number: 6,
         name: "disk-full",
         description: "the holder's disk is full when its next decision is to be written",
-        protecting_rules: "R6: a failed write ends the member; L2 stops its dependents in time",
+        protecting_rules: "S3: a full disk is a stall; neither a renewal nor a stop needs it",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::fill_holder_disk,
         booth_scenario: BoothScenario::NotApplicable(NO_JOURNAL_REASON),

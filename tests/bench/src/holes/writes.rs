@@ -18,7 +18,7 @@ const WRITE_STALL_TIME: Duration = Duration::from_secs(3);
 /// Short enough to fit into the stop budget of the one-second lease that these scenarios use.
 const SLOW_STOP_TIME: Duration = Duration::from_millis(200);
 const OVER_BUDGET_STOP_TIME: Duration = Duration::from_millis(1_500);
-/// The holder's daemon must hit the full disk and exit within this time.
+/// The holder's daemon must hit the full disk within this time.
 const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 const FILLER_ATTRIBUTE_LEN: usize = 64;
 
@@ -53,14 +53,14 @@ pub(crate) fn fill_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
     let cluster = &mut lab.cluster;
     cluster.disk(holder).context("the holder has no disk of its own")?.fill()?;
     // An idle member needs no disk space, so force ledger entries that every member must write.
-    let mut decisions = 0;
-    let ended = poll_until(DISK_FULL_TIMEOUT, || {
+    let (mut decisions, earlier_errors) = (0, cluster.full_disk_error_counts()[holder]);
+    let stalled = poll_until(DISK_FULL_TIMEOUT, || {
         let (site, name) =
             (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{decisions}"));
         let value = Some("x".repeat(FILLER_ATTRIBUTE_LEN));
         let request = ControlOp::SetAttribute { site, ticket: None, name, value };
         decisions += usize::from(cluster.execute_control_op(other_site(holder), &request).is_ok());
-        (!cluster.is_daemon_running(holder)).then_some(())
+        (cluster.full_disk_error_counts()[holder] > earlier_errors).then_some(())
     });
     for n in 0..decisions {
         let (site, name) = (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{n}"));
@@ -69,9 +69,10 @@ pub(crate) fn fill_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
             .execute_control_op(other_site(holder), &request)
             .context("removing a filler attribute")?;
     }
-    ended.with_context(|| format!("the holder survived {decisions} writes to a full disk"))?;
+    stalled.with_context(|| format!("the holder had room for {decisions} writes"))?;
+    cluster.net().isolate(holder);
     std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
-    Ok(format!("{} could not write and ended, at decision {decisions}", MEMBER_NAMES[holder]))
+    Ok(format!("{} could not write decision {decisions}, and was cut off", MEMBER_NAMES[holder]))
 }
 
 pub(crate) fn hang_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {

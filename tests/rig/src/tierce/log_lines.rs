@@ -76,7 +76,7 @@ pub(super) fn read_wire_versions(log: &Path) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn count_disk_full_stops(log: &Path) -> usize {
+pub(super) fn count_full_disk_errors(log: &Path) -> usize {
     LineFollower::from_start(log)
         .read_new_lines()
         .iter()
@@ -85,7 +85,7 @@ pub(super) fn count_disk_full_stops(log: &Path) -> usize {
 }
 
 fn is_disk_full_line(line: &str) -> bool {
-    line.contains("member stopped voting: no space left")
+    line.contains("no space left")
 }
 
 fn parse_wire_version(line: &str) -> Option<String> {

@@ -321,9 +321,9 @@ impl TwoSiteRig {
         counts
     }
 
-    /// For each member, how often it logged a stop because of a full disk.
-    pub fn disk_full_stop_counts(&self) -> [usize; 3] {
-        [0, 1, 2].map(|index| log_lines::count_disk_full_stops(&self.log_path(index)))
+    /// For each member, how often it logged that its journal lacks space.
+    pub fn full_disk_error_counts(&self) -> [usize; 3] {
+        [0, 1, 2].map(|index| log_lines::count_full_disk_errors(&self.log_path(index)))
     }
 
     /// Reports only grants to this site that it logs after this call.

@@ -141,12 +141,13 @@ fn toml_value_syntax(rust_type: &str) -> &str {
         "PathBuf" => "\"path\"",
         "String" | "Profile" | "Role" | "FailoverMode" | "RegrantCondition" | "LossPolicy"
         | "PowerOffPolicy" | "DataDriver" | "LossLimit" | "Unit" | "NoStandbyPolicy"
-        | "RejoinPolicy" | "GateMode" | "ShutPolicy" | "IpNet" | "NetworkKind"
-        | "RoutingDaemon" | "RoutingProtocol" | "Manager" | "GuardMode" => "\"text\"",
+        | "RejoinPolicy" | "GateMode" | "ShutPolicy" | "NetworkKind" | "RoutingDaemon"
+        | "RoutingProtocol" | "Manager" | "GuardMode" => "\"text\"",
         "bool" => "true, false",
         "Vec<String>" | "Vec<AlertKind>" => "[\"text\", ..]",
         "Vec<PathBuf>" => "[\"path\", ..]",
         "Vec<IpAddr>" => "[\"address\", ..]",
+        "Vec<IpNet>" => "\"text\" or [\"text\", ..]",
         "Vec<SocketAddr>" => "[\"address:port\", ..]",
         "BTreeMap<String, String>" => "{ name = \"text\", .. }",
         "u8" | "u16" | "u32" | "u64" => "number",

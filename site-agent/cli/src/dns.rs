@@ -123,7 +123,7 @@ impl DnsNameSelection {
         let is_selected = |name: &str| self.ticket.as_deref().is_none_or(|ticket| ticket == name);
         let tickets = config.tickets.iter().filter(|t| is_selected(&t.name));
         let names: Result<Vec<TicketDnsName>, Failure> = tickets
-            .filter_map(|t| Some((&t.name, t.dns.as_deref()?)))
+            .flat_map(|t| t.dns.iter().map(|dns| (&t.name, dns)))
             .map(|(ticket, dns)| TicketDnsName::new(ticket, dns, &config.site))
             .collect();
         match names? {

@@ -433,7 +433,7 @@ impl ConfigChecker {
         let literals =
             member_addresses.filter_map(|address| Some(("member", address.parse().ok()?)));
         for (key, address) in std::iter::once(("listen", config.listen)).chain(literals) {
-            let mut services = config.tickets.iter().filter_map(|ticket| ticket.address.as_ref());
+            let mut services = config.tickets.iter().flat_map(|ticket| &ticket.addresses);
             if services.any(|service| service.ip == address.ip()) {
                 self.report_error(
                     key,

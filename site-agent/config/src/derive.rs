@@ -28,7 +28,7 @@ const DEFAULT_MOVE_COOLDOWN: Duration = Duration::from_hours(1);
 impl TicketConfig {
     /// Returns true if an address, a route or a DNS name follows the ticket.
     pub fn has_endpoint(&self) -> bool {
-        self.address.is_some() || self.dns.is_some() || !self.routes().is_empty()
+        !self.addresses.is_empty() || !self.dns.is_empty() || !self.routes().is_empty()
     }
 
     /// With this policy, the ticket's services keep running after the lease expires.

@@ -64,11 +64,14 @@ impl Config {
             // next hops differ between sites. A site with nodes also keeps its service address and
             // resources in its CIB instead of this file.
             let removed = [
-                ("[ticket.dns]", ticket.dns.take().is_some()),
+                ("[ticket.dns]", !std::mem::take(&mut ticket.dns).is_empty()),
                 ("[ticket.bgp]", ticket.bgp.take().is_some()),
                 ("[ticket.ospf]", ticket.ospf.take().is_some()),
-                ("[ticket.router]", ticket.router.take().is_some()),
-                ("[ticket.address]", has_nodes && ticket.address.take().is_some()),
+                ("[ticket.router]", !std::mem::take(&mut ticket.routers).is_empty()),
+                (
+                    "[ticket.address]",
+                    has_nodes && !std::mem::take(&mut ticket.addresses).is_empty(),
+                ),
                 (
                     "[[ticket.resource]]",
                     has_nodes && !std::mem::take(&mut ticket.resources).is_empty(),
@@ -179,6 +182,6 @@ mod tests {
         assert!(!file.toml.contains("[timing]") && !file.toml.contains("[]"), "{}", file.toml);
         assert_eq!(file.omitted_tables, ["[ticket.router] of web"]);
         let web = &parse_without_and_with_validation(&file.toml).1.tickets[0];
-        assert_eq!((&web.resources, &web.router), (&inviter.tickets[0].resources, &None));
+        assert_eq!((&web.resources, web.routers.len()), (&inviter.tickets[0].resources, 0));
     }
 }

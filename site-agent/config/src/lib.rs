@@ -25,6 +25,7 @@ mod invitee;
 pub mod limits;
 mod node_timing;
 mod nodes;
+mod one_or_many;
 mod order;
 mod protection;
 mod referenced_files;
@@ -171,7 +172,7 @@ impl Config {
             return Vec::new();
         };
         let service_addresses = |config: &Self| {
-            let addresses = config.tickets.iter().filter_map(|ticket| ticket.address.as_ref());
+            let addresses = config.tickets.iter().flat_map(|ticket| &ticket.addresses);
             addresses.map(|address| address.ip).collect::<Vec<_>>()
         };
         let current = service_addresses(self);

@@ -126,7 +126,8 @@ fn find_missing_files_and_users(config: &Config) -> Vec<(String, String)> {
         Some((format!("[[alert]] {}", alert.name), format!("{reason}: the alert is never sent")))
     });
     let names = config.tickets.iter().filter_map(|t| {
-        let reason = missing_file(t.dns.as_ref()?.route53.as_ref()?.ca_file.as_ref()?)?;
+        let reason =
+            t.dns.iter().find_map(|dns| missing_file(dns.route53.as_ref()?.ca_file.as_ref()?))?;
         Some((format!("[[ticket]] {}", t.name), format!("{reason}: the name cannot be changed")))
     });
     alerts.chain(names).collect()

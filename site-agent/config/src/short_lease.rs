@@ -53,7 +53,7 @@ impl ConfigChecker {
             if ticket.root == Some(true) {
                 refuse(&location, "only a reset releases a root file system", "");
             }
-            if ticket.address.as_ref().is_some_and(|address| address.gate == GateMode::Off) {
+            if ticket.addresses.iter().any(|address| address.gate == GateMode::Off) {
                 let obstacle = "an address without the gate lasts for whole seconds";
                 refuse(&location, obstacle, "delete gate = \"off\", or ");
             }

@@ -58,23 +58,35 @@ pub enum KeyFileError {
 
 impl RouteConfig {
     pub fn prefix(&self) -> IpNet {
+        let prefixes = match self {
+            Self::Bgp(bgp) => &bgp.prefixes,
+            Self::Ospf(ospf) => &ospf.prefixes,
+            Self::Router(router) => &router.prefixes,
+        };
+        prefixes.first().copied().unwrap_or_default()
+    }
+
+    fn prefixes_mut(&mut self) -> &mut Vec<IpNet> {
         match self {
-            Self::Bgp(bgp) => bgp.prefix,
-            Self::Ospf(ospf) => ospf.prefix,
-            Self::Router(router) => router.prefix,
+            Self::Bgp(bgp) => &mut bgp.prefixes,
+            Self::Ospf(ospf) => &mut ospf.prefixes,
+            Self::Router(router) => &mut router.prefixes,
         }
+    }
+
+    pub(crate) fn split_by_prefix(mut self) -> impl Iterator<Item = Self> {
+        std::mem::take(self.prefixes_mut()).into_iter().map(move |prefix| {
+            let mut route = self.clone();
+            route.prefixes_mut().push(prefix);
+            route
+        })
     }
 
     /// Returns a key that covers all settings except the prefix. Routes with equal keys can share
     /// one speaker.
     pub fn speaker_sharing_key(&self) -> String {
         let mut without_prefix = self.clone();
-        let prefix = match &mut without_prefix {
-            Self::Bgp(bgp) => &mut bgp.prefix,
-            Self::Ospf(ospf) => &mut ospf.prefix,
-            Self::Router(router) => &mut router.prefix,
-        };
-        *prefix = IpNet::default();
+        without_prefix.prefixes_mut().clear();
         format!("{without_prefix:?}")
     }
 
@@ -206,12 +218,10 @@ impl RouterConfig {
             }),
         };
         if let Some(hop) = self.next_hop
-            && hop.is_ipv4() != self.prefix.addr().is_ipv4()
+            && let Some(&prefix) =
+                self.prefixes.iter().find(|p| p.addr().is_ipv4() != hop.is_ipv4())
         {
-            return Err(RouteConfigError::NextHopFamilyMismatch {
-                next_hop: hop,
-                prefix: self.prefix,
-            });
+            return Err(RouteConfigError::NextHopFamilyMismatch { next_hop: hop, prefix });
         }
         Ok(DaemonConfig {
             daemon,

@@ -269,7 +269,7 @@ impl ConfigChecker {
                 hint,
             );
         }
-        if ticket.address.is_some() {
+        if !ticket.addresses.is_empty() {
             self.report_error(
                 location,
                 "the address of a site with a [cluster] is managed by that cluster",
@@ -385,8 +385,12 @@ impl ConfigChecker {
                 );
             }
         }
-        if let Some(address) = &ticket.address {
+        for (index, address) in ticket.addresses.iter().enumerate() {
             let key_location = format!("{location}, address");
+            if ticket.addresses[..index].iter().any(|earlier| earlier.ip == address.ip) {
+                let message = format!("{} is listed twice", address.ip);
+                self.report_error(&key_location, message, "delete one of the tables");
+            }
             let max = if address.ip.is_ipv4() { 32 } else { 128 };
             if address.prefix_len.is_some_and(|p| p > max) {
                 self.report_error(
@@ -396,10 +400,11 @@ impl ConfigChecker {
                 );
             }
         }
-        if let Some(dns) = &ticket.dns {
+        for dns in &ticket.dns {
             self.check_dns(dns, site, &format!("{location}, dns"));
         }
-        let has_gate = ticket.address.as_ref().is_some_and(|address| address.gate != GateMode::Off);
+        let has_gate = !ticket.addresses.is_empty()
+            && ticket.addresses.iter().all(|address| address.gate != GateMode::Off);
         for route in ticket.routes() {
             self.check_route(&route, has_gate, location);
         }

@@ -22,6 +22,7 @@ use tierce_ticket::remote_fencing::PowerOffPolicy;
 use tierce_ticket::timing::Profile;
 
 use crate::drivers::DataDriver;
+use crate::one_or_many;
 use crate::values::{self, AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
 
 /// The default UDP port for traffic between members.
@@ -265,16 +266,19 @@ pub struct TicketConfig {
     /// The checks that must pass before this site gets the ticket.
     #[serde(default, rename = "gate")]
     pub gates: Vec<GateConfig>,
-    /// The service address.
-    pub address: Option<AddressConfig>,
-    /// DNS records that follow the ticket.
-    pub dns: Option<Box<DnsConfig>>,
+    /// The service addresses.
+    #[serde(default, rename = "address", deserialize_with = "one_or_many::deserialize")]
+    pub addresses: Vec<AddressConfig>,
+    /// The DNS names that follow the ticket.
+    #[serde(default, deserialize_with = "one_or_many::deserialize")]
+    pub dns: Vec<DnsConfig>,
     /// A route that the agent announces over BGP.
     pub bgp: Option<Box<BgpConfig>>,
     /// A route that the agent announces over OSPF.
     pub ospf: Option<Box<OspfConfig>>,
-    /// A route that a routing daemon announces.
-    pub router: Option<Box<RouterConfig>>,
+    /// The routes that routing daemons announce.
+    #[serde(default, rename = "router", deserialize_with = "one_or_many::deserialize")]
+    pub routers: Vec<RouterConfig>,
 }
 
 /// A database that has a copy at each site. Only the holder's copy accepts writes.
@@ -356,7 +360,8 @@ pub struct GateConfig {
     pub interval: Option<Span>,
 }
 
-/// The service address. The kernel's gate lets packets reach it only while the lease lasts.
+/// A service address. The kernel's gate lets packets reach it only while the lease lasts. A ticket
+/// with one address may write `[ticket.address]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct AddressConfig {
@@ -379,7 +384,7 @@ pub struct AddressConfig {
     pub when_shut: ShutPolicy,
 }
 
-/// DNS records that follow the ticket.
+/// A DNS name that follows the ticket. A ticket with one name may write `[ticket.dns]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DnsConfig {
@@ -427,9 +432,9 @@ pub struct BgpConfig {
     pub local_as: u32,
     /// The router id of this site.
     pub router_id: Ipv4Addr,
-    /// The prefix to announce, such as 192.0.2.10/32.
-    #[serde(deserialize_with = "values::deserialize_prefix")]
-    pub prefix: IpNet,
+    /// The prefix to announce, such as 192.0.2.10/32, or a list of prefixes.
+    #[serde(rename = "prefix", deserialize_with = "values::deserialize_prefixes")]
+    pub prefixes: Vec<IpNet>,
     /// The next hop of the route.
     pub next_hop: IpAddr,
     /// The term that gets the highest MED. Later terms get lower ones, so routers prefer them.
@@ -476,9 +481,9 @@ pub struct OspfConfig {
     pub interface: String,
     /// The router id of this site. It must be unique in the routing domain.
     pub router_id: Ipv4Addr,
-    /// The prefix to announce, such as 192.0.2.10/32.
-    #[serde(deserialize_with = "values::deserialize_prefix")]
-    pub prefix: IpNet,
+    /// The prefix to announce, such as 192.0.2.10/32, or a list of prefixes.
+    #[serde(rename = "prefix", deserialize_with = "values::deserialize_prefixes")]
+    pub prefixes: Vec<IpNet>,
     /// The OSPF area. Default: 0.0.0.0.
     pub area: Option<Ipv4Addr>,
     /// The network type: "point-to-point" (default) or "broadcast". It must match the routers'.
@@ -499,15 +504,16 @@ pub struct OspfConfig {
     pub key_id: Option<u8>,
 }
 
-/// A route that follows the ticket, announced by your own routing daemon.
+/// A route that follows the ticket, announced by your own routing daemon. A ticket with one such
+/// table may write `[ticket.router]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct RouterConfig {
     /// "bird", "frr", "gobgp" or "exabgp".
     pub daemon: RoutingDaemon,
-    /// The prefix to announce, such as 192.0.2.10/32.
-    #[serde(deserialize_with = "values::deserialize_prefix")]
-    pub prefix: IpNet,
+    /// The prefix to announce, such as 192.0.2.10/32, or a list of prefixes.
+    #[serde(rename = "prefix", deserialize_with = "values::deserialize_prefixes")]
+    pub prefixes: Vec<IpNet>,
     /// The routing protocol: "bgp" (default) or "ospf".
     #[serde(default = "values::default_routing_protocol", with = "values::RoutingProtocolDef")]
     pub speaks: RoutingProtocol,
@@ -530,7 +536,7 @@ pub struct RouterConfig {
     pub base_term: Option<u64>,
 }
 
-/// One way in which a ticket's prefix is announced.
+/// One way in which one prefix is announced. The table inside lists only that prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RouteConfig {
     /// The agent's built-in BGP speaker announces the prefix.
@@ -542,11 +548,12 @@ pub enum RouteConfig {
 }
 
 impl TicketConfig {
+    /// Returns one route for each prefix of each table.
     pub fn routes(&self) -> Vec<RouteConfig> {
         let bgp = self.bgp.as_deref().into_iter().cloned().map(RouteConfig::Bgp);
         let ospf = self.ospf.as_deref().into_iter().cloned().map(RouteConfig::Ospf);
-        let router = self.router.as_deref().into_iter().cloned().map(RouteConfig::Router);
-        bgp.chain(ospf).chain(router).collect()
+        let routers = self.routers.iter().cloned().map(RouteConfig::Router);
+        bgp.chain(ospf).chain(routers).flat_map(RouteConfig::split_by_prefix).collect()
     }
 }
 

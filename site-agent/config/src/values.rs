@@ -115,12 +115,23 @@ impl<'de> Deserialize<'de> for LossLimit {
     }
 }
 
-pub(crate) fn deserialize_prefix<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_prefixes<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<IpNet, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    let invalid = |_| D::Error::custom(format!("{text:?} is not a prefix such as 192.0.2.10/32"));
-    text.parse().map_err(invalid)
+) -> Result<Vec<IpNet>, D::Error> {
+    let mut prefixes = Vec::new();
+    for text in crate::one_or_many::deserialize::<_, String>(deserializer)? {
+        let invalid =
+            |_| D::Error::custom(format!("{text:?} is not a prefix such as 192.0.2.10/32"));
+        let prefix = text.parse().map_err(invalid)?;
+        if prefixes.contains(&prefix) {
+            return Err(D::Error::custom(format!("the prefix {prefix} is listed twice")));
+        }
+        prefixes.push(prefix);
+    }
+    if prefixes.is_empty() {
+        return Err(D::Error::custom("the list needs at least one prefix"));
+    }
+    Ok(prefixes)
 }
 
 pub(crate) fn deserialize_ring_addresses<'de, D: Deserializer<'de>>(

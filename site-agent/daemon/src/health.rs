@@ -204,8 +204,12 @@ pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
 /// `config` has them. Gates deliberately outlive the agent, so these may be left over from another
 /// configuration.
 pub fn stale_gate_addresses(config: &Config) -> Vec<std::net::IpAddr> {
-    let configured: Vec<_> =
-        config.tickets.iter().filter_map(|ticket| Some(ticket.address.as_ref()?.ip)).collect();
+    let configured: Vec<_> = config
+        .tickets
+        .iter()
+        .flat_map(|ticket| &ticket.addresses)
+        .map(|address| address.ip)
+        .collect();
     let gated = Gate::read_status().ok().flatten().into_iter().flat_map(|gate| gate.addresses);
     let closed = gated.filter(|entry| entry.time_until_shut.is_none()).map(|entry| entry.address);
     closed.filter(|address| !configured.contains(address)).collect()
@@ -223,13 +227,14 @@ pub(crate) fn find_missing_prerequisites(
             let program = settings.agent_path(&resource.agent.parse::<AgentName>().ok()?)?;
             (!program.is_file()).then(|| format!("the agent {} is not installed", resource.agent))
         });
-        let interface = ticket.address.as_ref().and_then(|address| address.interface.as_ref());
+        let mut interfaces =
+            ticket.addresses.iter().filter_map(|address| address.interface.as_ref());
         let mut fault = |name: &String| match links.as_mut()?.find_link(name) {
             Ok(link) if link.is_up() => None,
             Ok(_) => Some(format!("the interface {name} is down")),
             Err(_) => Some(format!("the interface {name} does not exist")),
         };
-        let link = interface.and_then(&mut fault);
+        let link = interfaces.find_map(&mut fault);
         let ospf_link = ticket.ospf.iter().find_map(|ospf| fault(&ospf.interface));
         if agent.is_some() || link.is_some() || ospf_link.is_some() {
             by_ticket.insert(

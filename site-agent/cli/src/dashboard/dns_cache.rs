@@ -54,7 +54,7 @@ impl DnsCache {
                 _ => return Ok(Self::default()),
             },
         };
-        let configured = config.tickets.iter().filter_map(|t| Some((&t.name, t.dns.as_deref()?)));
+        let configured = config.tickets.iter().flat_map(|t| t.dns.iter().map(|dns| (&t.name, dns)));
         let names: Result<Vec<TicketDnsName>, Failure> =
             configured.map(|(ticket, dns)| TicketDnsName::new(ticket, dns, &config.site)).collect();
         match names {

@@ -233,7 +233,7 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
         let agent = shared.clone();
         let check = spawn_blocking(move || {
             let config = agent.config();
-            let has_addresses = config.tickets.iter().any(|ticket| ticket.address.is_some());
+            let has_addresses = config.tickets.iter().any(|ticket| !ticket.addresses.is_empty());
             let mut links = links.or_else(|| has_addresses.then(VipManager::open)?.ok());
             let mut missing = health::find_missing_prerequisites(&config, links.as_mut());
             for (name, reason) in conflicts {

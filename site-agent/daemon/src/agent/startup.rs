@@ -347,7 +347,8 @@ pub(super) async fn bind_metrics(config: &Config) -> Result<Option<TcpListener>,
 }
 
 pub(super) fn avoid_service_addresses(host: &Host, config: &Config) {
-    let services = config.tickets.iter().filter_map(|ticket| Some(ticket.address.as_ref()?.ip));
+    let services =
+        config.tickets.iter().flat_map(|ticket| &ticket.addresses).map(|address| address.ip);
     let own = config.members.iter().filter(|member| member.name == config.site);
     let own = own.flat_map(|member| member.addresses.clone());
     host.link().avoid_source_addresses(services.collect(), own.collect());

@@ -135,5 +135,6 @@ pub async fn preflight_route(route: &RouteConfig, timeout: Duration) -> RouteVie
 /// `None` if the route uses a built-in speaker.
 pub fn required_daemon_config(route: &RouteConfig) -> Option<Result<String, RouteConfigError>> {
     let RouteConfig::Router(router) = route else { return None };
-    Some(router.to_daemon_config().map(|config| config.daemon.required_config_lines(router.prefix)))
+    let prefix = route.prefix();
+    Some(router.to_daemon_config().map(|config| config.daemon.required_config_lines(prefix)))
 }

@@ -311,7 +311,7 @@ impl RunnerTask {
         let deadline = self.endpoints_shut_at(index);
         let settings = &self.tickets[index].settings;
         match self.endpoints.open(settings, term, deadline) {
-            Ok(()) if settings.dns.is_some() => {
+            Ok(()) if !settings.dns.is_empty() => {
                 self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
                 self.tickets[index].dns_update.pending_open_operation_id = Some(operation_id);
@@ -345,9 +345,12 @@ impl RunnerTask {
         let Some(client) = self.endpoints.prepare_dns_update(&entry.settings) else { return };
         self.tickets[index].dns_update.preconnect_task = Some(tokio::spawn(async move {
             // Errors are ignored, because the update itself tries again and reports them.
-            let mut client = client.await.ok()?;
-            let _ = client.connect_and_read_fence(Instant::now() + DNS_UPDATE_TIMEOUT).await;
-            Some(client)
+            let mut clients = client.await.ok()?;
+            let deadline = Instant::now() + DNS_UPDATE_TIMEOUT;
+            for client in &mut clients {
+                let _ = client.connect_and_read_fence(deadline).await;
+            }
+            Some(clients)
         }));
     }
 
@@ -362,17 +365,26 @@ impl RunnerTask {
         let preconnect = self.tickets[index].dns_update.preconnect_task.take();
         let is_retry = self.tickets[index].dns_update.pending_open_operation_id.is_none();
         let write = async move {
-            let new_client = new_client.await?;
-            let needs_long_timeout =
-                is_retry && new_client.settings().primary.endpoint() == DnsEndpoint::Route53;
-            let deadline = Instant::now()
-                + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_UPDATE_TIMEOUT };
-            let mut client = match preconnect {
-                Some(preconnect) => preconnect.await.ok().flatten().unwrap_or(new_client),
-                None => new_client,
+            let new_clients = new_client.await?;
+            let mut started_at = Instant::now();
+            let clients = match preconnect {
+                Some(preconnect) => preconnect.await.ok().flatten().unwrap_or(new_clients),
+                None => new_clients,
             };
-            let outcome = client.write(tierce_dns::DnsTerm(term.0), deadline).await;
-            outcome.map(|_| Box::new(client.settings().clone())).map_err(EndpointError::Dns)
+            let mut outcomes = Vec::new();
+            for mut client in clients {
+                let needs_long_timeout =
+                    is_retry && client.settings().primary.endpoint() == DnsEndpoint::Route53;
+                let deadline = started_at
+                    + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_UPDATE_TIMEOUT };
+                let outcome = client.write(tierce_dns::DnsTerm(term.0), deadline).await;
+                match outcome.map(|_| client.settings().clone()).map_err(EndpointError::Dns) {
+                    Err(error) if error.is_superseded() => return Err(error),
+                    outcome => outcomes.push(outcome),
+                }
+                started_at = Instant::now();
+            }
+            outcomes.into_iter().collect()
         };
         let task = self.tasks.spawn(async move {
             let outcome = write.await;
@@ -386,7 +398,7 @@ impl RunnerTask {
         now: HolderTime,
         index: usize,
         term: Term,
-        outcome: Result<Box<tierce_dns::Settings>, EndpointError>,
+        outcome: Result<Vec<tierce_dns::Settings>, EndpointError>,
     ) {
         let ManagedTicket { dns_update: update, settings: config, .. } = &mut self.tickets[index];
         if update.update_task.is_none() || update.term != term {
@@ -422,8 +434,8 @@ impl RunnerTask {
                 // An unreachable name server must not keep the service down, so retry in the
                 // background.
                 update.retry_at = outcome.is_err().then(|| now + DNS_RETRY_INTERVAL);
-                if let Ok(settings) = outcome {
-                    self.spawn_dns_verification(index, term, *settings);
+                for settings in outcome.unwrap_or_default() {
+                    self.spawn_dns_verification(index, term, settings);
                 }
                 if let Some(operation_id) = opening {
                     self.step_state_machine(

@@ -8,7 +8,7 @@
 //! Sockets and BGP sessions are opened when the settings are read, long before a grant. So opening
 //! the endpoints takes a few system calls and no fork.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ impl Endpoints {
     /// start.
     pub(crate) fn prepare_for_ticket(&mut self, settings: &TicketSettings) -> Option<String> {
         let mut start_blocker = None;
-        if let Some(address) = &settings.address {
+        for address in &settings.addresses {
             if is_gated(settings, address) {
                 let result = self.add_to_gate(address);
                 if let Err(reason) = result
@@ -126,9 +126,7 @@ impl Endpoints {
                 start_blocker = start_blocker.or(Some(format!("route: {reason}")));
             }
         }
-        if let Some(dns) = &settings.dns
-            && let Err(reason) = build_dns_update(dns, &self.site)
-        {
+        if let Err(reason) = build_dns_updates(&settings.dns, &self.site) {
             start_blocker = start_blocker.or(Some(format!("dns: {reason}")));
         }
         start_blocker
@@ -181,7 +179,7 @@ impl Endpoints {
         term: Term,
         deadline: Option<HolderTime>,
     ) -> Result<(), EndpointError> {
-        if let Some(address) = &settings.address {
+        for address in &settings.addresses {
             let deadline = if settings.lease_loss_action == LeaseLossAction::Freeze {
                 None
             } else {
@@ -189,8 +187,8 @@ impl Endpoints {
             };
             self.open_gate(settings, address, deadline)?;
             self.add_address(address, deadline)?;
-            self.announce_address(settings);
         }
+        self.announce_address(settings);
         tracing::debug!(ticket = %settings.name, %term, "address open");
         for route in &settings.routes {
             self.route_announcers.announce(route, term)?;
@@ -241,7 +239,7 @@ impl Endpoints {
     /// Returns the times at which to repeat the address announcement that `open` sends. Empty if
     /// the address has no interface.
     pub(crate) fn reannounce_times(settings: &TicketSettings, now: HolderTime) -> Vec<HolderTime> {
-        let has_interface = settings.address.as_ref().is_some_and(|a| a.interface.is_some());
+        let has_interface = settings.addresses.iter().any(|a| a.interface.is_some());
         if has_interface {
             ANNOUNCE_SCHEDULE.iter().skip(1).map(|d| now + *d).collect()
         } else {
@@ -252,21 +250,31 @@ impl Endpoints {
     /// Announces the address to the neighbours on its link. A failure is only logged, because the
     /// announcement is repeated.
     pub(crate) fn announce_address(&mut self, settings: &TicketSettings) {
-        let Some(address) = &settings.address else { return };
-        let Some(name) = &address.interface else { return };
-        let ip = address.ip;
-        let result = self.vip_manager().and_then(|vip| {
-            let link: Result<Link, VipError> = vip.find_link(name);
-            link.and_then(|link| vip.announce_to_neighbours(link, ip)).map_err(EndpointError::from)
-        });
-        if let Err(reason) = result {
-            tracing::warn!(%ip, reason = %reason, "cannot announce the address to its neighbours");
+        for address in &settings.addresses {
+            let Some(name) = &address.interface else { continue };
+            let ip = address.ip;
+            let result = self.vip_manager().and_then(|vip| {
+                let link: Result<Link, VipError> = vip.find_link(name);
+                link.and_then(|link| vip.announce_to_neighbours(link, ip))
+                    .map_err(EndpointError::from)
+            });
+            if let Err(reason) = result {
+                tracing::warn!(%ip, reason = %reason, "cannot announce the address to its neighbours");
+            }
         }
     }
 
-    /// Shuts the gate and removes the address. Tries both, and returns the first failure.
+    /// Shuts the gates and removes the addresses. Tries all, and returns the first failure.
     pub(crate) fn shut(&mut self, settings: &TicketSettings) -> Result<(), EndpointError> {
-        let Some(address) = &settings.address else { return Ok(()) };
+        let results = settings.addresses.iter().map(|address| self.shut_address(settings, address));
+        results.fold(Ok(()), Result::and)
+    }
+
+    fn shut_address(
+        &mut self,
+        settings: &TicketSettings,
+        address: &AddressConfig,
+    ) -> Result<(), EndpointError> {
         let mut result = Ok(());
         if is_gated(settings, address)
             && let LazyHandle::Ready(gate) = &mut self.gate
@@ -323,14 +331,15 @@ impl Endpoints {
         let mut by_deadline: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
         let mut leased = Vec::new();
         for (settings, deadline) in open {
-            let Some(address) = &settings.address else { continue };
             if settings.lease_loss_action == LeaseLossAction::Freeze {
                 continue;
             }
-            if is_gated(settings, address) {
-                by_deadline.entry(deadline.as_nanos()).or_default().push(address);
+            for address in &settings.addresses {
+                if is_gated(settings, address) {
+                    by_deadline.entry(deadline.as_nanos()).or_default().push(address);
+                }
+                leased.push((address, *deadline));
             }
-            leased.push((address, *deadline));
         }
         for (deadline, addresses) in by_deadline {
             self.renew_gate(&addresses, Deadline(deadline));
@@ -368,7 +377,7 @@ impl Endpoints {
         is_open: bool,
     ) -> Vec<String> {
         let mut lines = Vec::new();
-        if let Some(address) = &settings.address {
+        for address in &settings.addresses {
             match (&self.gate, &self.gate_renewal_error) {
                 _ if settings.lease_loss_action == LeaseLossAction::Freeze => {}
                 _ if !is_gated(settings, address) => {
@@ -390,9 +399,11 @@ impl Endpoints {
         for route in settings.routes.iter().filter(|_| is_open) {
             lines.extend(self.route_announcers.describe_protections(route));
         }
-        if settings.dns.is_some() && is_open {
+        if !settings.dns.is_empty() && is_open {
             lines.push("L4 newer term wins (DNS)".into());
         }
+        let mut listed = BTreeSet::new();
+        lines.retain(|line| listed.insert(line.clone()));
         lines
     }
 
@@ -401,10 +412,10 @@ impl Endpoints {
     pub(crate) fn prepare_dns_update(
         &self,
         settings: &TicketSettings,
-    ) -> Option<impl Future<Output = Result<PreparedUpdate, EndpointError>> + use<>> {
-        let (dns, site) = (settings.dns.clone()?, self.site.clone());
-        Some(async move {
-            let prepared = tokio::task::spawn_blocking(move || build_dns_update(&dns, &site));
+    ) -> Option<impl Future<Output = Result<Vec<PreparedUpdate>, EndpointError>> + use<>> {
+        let (dns, site) = (settings.dns.clone(), self.site.clone());
+        (!dns.is_empty()).then_some(async move {
+            let prepared = tokio::task::spawn_blocking(move || build_dns_updates(&dns, &site));
             prepared.await.map_err(|error| EndpointError::Unavailable(error.to_string()))?
         })
     }
@@ -433,7 +444,7 @@ pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, Endpoin
     let mut addresses = Vec::new();
     for ticket in &config.tickets {
         let settings = TicketSettings::new(ticket, &timing, true, &crate::backend::Standalone);
-        if let Some(address) = settings.address.as_ref().filter(|a| is_gated(&settings, a)) {
+        for address in settings.addresses.iter().filter(|a| is_gated(&settings, a)) {
             endpoints.add_to_gate(address)?;
             addresses.push(address.ip);
         }
@@ -469,6 +480,11 @@ fn prefix_length(address: &AddressConfig) -> u8 {
     address.prefix_len.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
 }
 
-fn build_dns_update(dns: &DnsConfig, site: &str) -> Result<PreparedUpdate, EndpointError> {
-    dns.load_update_settings(site).and_then(PreparedUpdate::new).map_err(EndpointError::from)
+fn build_dns_updates(
+    names: &[DnsConfig],
+    site: &str,
+) -> Result<Vec<PreparedUpdate>, EndpointError> {
+    let build =
+        |dns: &DnsConfig| Ok(dns.load_update_settings(site).and_then(PreparedUpdate::new)?);
+    names.iter().map(build).collect()
 }

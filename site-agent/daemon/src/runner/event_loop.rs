@@ -79,7 +79,7 @@ impl ManagedTicket {
 #[derive(Default)]
 pub(super) struct DnsUpdateState {
     /// Connects to the name server while the resources start.
-    pub(super) preconnect_task: Option<JoinHandle<Option<PreparedUpdate>>>,
+    pub(super) preconnect_task: Option<JoinHandle<Option<Vec<PreparedUpdate>>>>,
     pub(super) update_task: Option<AbortHandle>,
     pub(super) term: Term,
     /// The operation id of the `Effect::OpenEndpoints` that is waiting for the first DNS update
@@ -115,7 +115,7 @@ pub(super) enum TaskResult {
         ticket_index: usize,
         term: Term,
         /// The settings with which the update has succeeded.
-        outcome: Result<Box<tierce_dns::Settings>, EndpointError>,
+        outcome: Result<Vec<tierce_dns::Settings>, EndpointError>,
     },
     DnsVerified {
         ticket_index: usize,
@@ -692,15 +692,16 @@ impl RunnerTask {
         };
         entry.configured_settings = settings.clone();
         let old_routes = std::mem::take(&mut entry.settings.routes);
-        let address = entry.settings.address.take().map(|address| address.ip);
+        let old_addresses = std::mem::take(&mut entry.settings.addresses);
         self.cancel_dns_update(index); // a preconnected client has the old settings
         let others = self.tickets.iter().flat_map(|entry| &entry.settings.routes);
         self.endpoints
             .remove_unused_routes(&old_routes, &others.chain(&settings.routes).collect::<Vec<_>>());
-        let others = self.tickets.iter().filter_map(|entry| entry.settings.address.as_ref());
-        let used = others.chain(&settings.address).any(|used| Some(used.ip) == address);
-        if let Some(address) = address.filter(|_| !used) {
-            self.endpoints.remove_from_gate(address);
+        for old in old_addresses {
+            let others = self.tickets.iter().flat_map(|entry| &entry.settings.addresses);
+            if others.chain(&settings.addresses).all(|used| used.ip != old.ip) {
+                self.endpoints.remove_from_gate(old.ip);
+            }
         }
         let start_blocker = self.endpoints.prepare_for_ticket(&settings);
         settings.plan.start_refusal_reason =

@@ -128,7 +128,7 @@ impl RunnerTask {
 
     pub(super) fn renew_endpoints(&mut self) {
         let open: Vec<(usize, HolderTime)> = (0..self.tickets.len())
-            .filter(|index| self.tickets[*index].settings.address.is_some())
+            .filter(|index| !self.tickets[*index].settings.addresses.is_empty())
             .filter(|index| {
                 let entry = &self.tickets[*index];
                 entry.state_machine.are_endpoints_open() || entry.is_adopting

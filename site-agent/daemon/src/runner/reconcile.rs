@@ -37,7 +37,7 @@ impl RunnerTask {
         for repair in &mut repairs {
             let RepairSubject::Gate(ip) = repair.subject else { continue };
             let settings = self.tickets.iter().map(|entry| &entry.settings);
-            let owners = settings.filter(|s| s.address.as_ref().is_some_and(|a| a.ip == ip));
+            let owners = settings.filter(|s| s.addresses.iter().any(|a| a.ip == ip));
             repair.tickets.extend(owners.map(|setting| setting.name.clone()));
         }
         let site = &self.options.config.site;

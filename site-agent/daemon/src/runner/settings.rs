@@ -77,8 +77,8 @@ pub(crate) struct TicketSettings {
     pub(crate) copies: Vec<CopyName>,
     pub(crate) lease_loss_action: LeaseLossAction,
     pub(crate) readiness_handlers: Vec<GateConfig>,
-    pub(crate) address: Option<AddressConfig>,
-    pub(crate) dns: Option<DnsConfig>,
+    pub(crate) addresses: Vec<AddressConfig>,
+    pub(crate) dns: Vec<DnsConfig>,
     pub(crate) routes: Vec<RouteConfig>,
 }
 
@@ -89,25 +89,23 @@ impl TicketSettings {
             || ticket.is_root_fs_ticket()
             || ticket.data.is_some()
             || !ticket.gates.is_empty()
-            || ticket.address.is_some()
-            || ticket.dns.is_some()
-            || !ticket.routes().is_empty()
+            || ticket.has_endpoint()
     }
 
     /// Compares what runs and how clients reach it, and ignores the times.
     pub(crate) fn has_same_service(&self, other: &Self) -> bool {
         self.components == other.components
-            && self.address == other.address
+            && self.addresses == other.addresses
             && self.dns == other.dns
             && self.routes == other.routes
             && self.lease_loss_action == other.lease_loss_action
     }
 
-    /// Returns false if the DNS name resolves only to the service address, which moves with the
+    /// Returns false if the DNS names resolve only to service addresses, which move with the
     /// ticket.
     pub(crate) fn clients_depend_on_dns_update(&self) -> bool {
-        let floating = self.address.as_ref().map(|address| address.ip);
-        self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| Some(*ip) != floating)
+        let is_floating = |ip: &_| self.addresses.iter().any(|address| address.ip == *ip);
+        self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| !is_floating(ip))
     }
 
     /// Returns true if a component that starts before `resource_index` mounts a file system. A
@@ -128,8 +126,8 @@ impl TicketSettings {
             copies: Vec::new(),
             lease_loss_action: LeaseLossAction::Stop,
             readiness_handlers: Vec::new(),
-            address: None,
-            dns: None,
+            addresses: Vec::new(),
+            dns: Vec::new(),
             routes: Vec::new(),
         }
     }
@@ -170,7 +168,8 @@ impl TicketSettings {
         }
         let routes = ticket.routes();
         let has_endpoints = ticket.has_endpoint();
-        let has_dependents = !specs.is_empty() || ticket.data.is_some() || ticket.address.is_some();
+        let has_dependents =
+            !specs.is_empty() || ticket.data.is_some() || !ticket.addresses.is_empty();
         // Pacemaker needs this agent's guard, because it would keep resources running after the
         // lease has ended. Tierce's own nodes have their own guards.
         let cluster_needs_guard = cluster.is_some() && !backend.enforces_leases();
@@ -218,14 +217,19 @@ impl TicketSettings {
                 .collect(),
             lease_loss_action: loss,
             readiness_handlers: ticket.gates.clone(),
-            address: ticket.address.clone().map(|mut address| {
-                // An address's own lifetime is at least one second, which outlasts such a lease.
-                if tierce_config::needs_kernel_enforcement(timing) {
-                    address.gate = tierce_config::GateMode::Required;
-                }
-                address
-            }),
-            dns: ticket.dns.as_deref().cloned(),
+            addresses: ticket
+                .addresses
+                .iter()
+                .cloned()
+                .map(|mut address| {
+                    // An address's own lifetime is at least one second, which outlasts such a lease.
+                    if tierce_config::needs_kernel_enforcement(timing) {
+                        address.gate = tierce_config::GateMode::Required;
+                    }
+                    address
+                })
+                .collect(),
+            dns: ticket.dns.clone(),
             routes,
         }
     }
@@ -317,6 +321,6 @@ mod tests {
     fn dns_name_is_part_of_service() {
         let old = TicketSettings::empty("web");
         let dns = toml::from_str("zone = 'test'\nname = 'web.test'\naddresses = []").unwrap();
-        assert!(!old.has_same_service(&TicketSettings { dns: Some(dns), ..old.clone() }));
+        assert!(!old.has_same_service(&TicketSettings { dns: vec![dns], ..old.clone() }));
     }
 }

@@ -85,7 +85,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     let mut endpoints = Endpoints::new(config);
     // Shut only the gate and the address. Routes and DNS are left out, because the sessions with
     // routers and name servers belong to the agent's process.
-    let local = TicketSettings { routes: Vec::new(), dns: None, ..settings.clone() };
+    let local = TicketSettings { routes: Vec::new(), dns: Vec::new(), ..settings.clone() };
     endpoints.prepare_for_ticket(&local);
     let shut_result = endpoints.shut(&local);
     super::trial::abort_running_trial(config);

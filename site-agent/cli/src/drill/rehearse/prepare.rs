@@ -85,9 +85,9 @@ pub(super) fn prepare_trial(
     prepared.checks.push(check("parts", parts));
     prepared
         .untested_items
-        .extend(ticket.address.iter().map(|_| "the address on its interface".to_owned()));
+        .extend(ticket.addresses.first().map(|_| "the address on its interface".to_owned()));
     prepared.untested_items.extend(ticket.routes().first().map(|_| "the route".to_owned()));
-    prepared.untested_items.extend(ticket.dns.iter().map(|_| "the DNS update".to_owned()));
+    prepared.untested_items.extend(ticket.dns.first().map(|_| "the DNS update".to_owned()));
 
     let scratch = drill.scratch_dir.clone().unwrap_or_else(|| DEFAULT_SCRATCH_DIR.into());
     let space = check_scratch_space(&scratch, ticket);
@@ -251,21 +251,24 @@ fn local_and_service_addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
     });
     let routed = ticket.routes().into_iter().map(|route| route.prefix().addr());
     let named = ticket.dns.iter().flat_map(|dns| dns.addresses.clone());
-    let all = local.chain(routed).chain(named).chain(ticket.address.iter().map(|a| a.ip));
+    let all = local.chain(routed).chain(named).chain(ticket.addresses.iter().map(|a| a.ip));
     all.filter(|address| !address.is_loopback()).collect()
 }
 
-/// Returns lines for the trial's /etc/hosts. The ticket's DNS name maps to this site's addresses.
+/// Returns lines for the trial's /etc/hosts. The ticket's DNS names map to this site's addresses.
 /// Every other name in `probed` maps to the addresses that it resolves to now.
 fn hosts_file_entries<'a>(ticket: &TicketConfig, probed: impl Iterator<Item = &'a str>) -> String {
-    let (mut lines, mut ticket_name) = (String::new(), "");
-    if let Some(dns) = &ticket.dns {
-        ticket_name = dns.name.trim_end_matches('.');
+    let (mut lines, mut ticket_names) = (String::new(), Vec::new());
+    for dns in &ticket.dns {
+        let ticket_name = dns.name.trim_end_matches('.');
+        ticket_names.push(ticket_name);
         for address in &dns.addresses {
             let _ = writeln!(lines, "{address} {ticket_name}");
         }
     }
-    for name in probed.filter(|name| *name != ticket_name && name.parse::<IpAddr>().is_err()) {
+    for name in
+        probed.filter(|name| !ticket_names.contains(name) && name.parse::<IpAddr>().is_err())
+    {
         for address in (name, 0).to_socket_addrs().into_iter().flatten() {
             let _ = writeln!(lines, "{} {name}", address.ip());
         }

@@ -136,7 +136,7 @@ fn parse_config_tables(source: &str) -> BTreeMap<String, ConfigTable> {
 fn toml_value_syntax(rust_type: &str) -> &str {
     match rust_type {
         "Span" => "time: \"300ms\", \"10s\"",
-        "SocketAddr" => "\"address:port\"",
+        "SocketAddr" | "PeerAddress" => "\"address:port\"",
         "IpAddr" | "Ipv4Addr" => "\"address\"",
         "PathBuf" => "\"path\"",
         "String" | "Profile" | "Role" | "FailoverMode" | "RegrantCondition" | "LossPolicy"
@@ -144,7 +144,7 @@ fn toml_value_syntax(rust_type: &str) -> &str {
         | "RejoinPolicy" | "GateMode" | "ShutPolicy" | "NetworkKind" | "RoutingDaemon"
         | "RoutingProtocol" | "Manager" | "GuardMode" => "\"text\"",
         "bool" => "true, false",
-        "Vec<String>" | "Vec<AlertKind>" => "[\"text\", ..]",
+        "Vec<String>" | "Vec<AlertKind>" | "Vec<Community>" => "[\"text\", ..]",
         "Vec<PathBuf>" => "[\"path\", ..]",
         "Vec<IpAddr>" => "[\"address\", ..]",
         "Vec<IpNet>" => "\"text\" or [\"text\", ..]",

@@ -80,6 +80,23 @@ impl Link {
     }
 }
 
+/// An address that an interface has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AssignedAddress {
+    pub ip: IpAddr,
+    pub prefix_len: u8,
+    /// The address has no lifetime. That is never true of one that `VipManager` has set.
+    pub is_permanent: bool,
+    is_link_local: bool,
+    link_index: u32,
+}
+
+impl AssignedAddress {
+    pub fn is_on(&self, link: Link) -> bool {
+        self.link_index == link.index
+    }
+}
+
 /// Sets and removes service addresses in the current network namespace.
 #[derive(Debug)]
 pub struct VipManager {
@@ -140,6 +157,15 @@ impl VipManager {
             Err(Errno::ENODEV) => Err(missing()),
             Err(errno) => Err(errno_mapper("look up the interface")(errno)),
         }
+    }
+
+    /// Lists the addresses of all interfaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the netlink request fails.
+    pub fn list_addresses(&mut self) -> Result<Vec<AssignedAddress>, VipError> {
+        dump_addresses(&mut self.route_socket)
     }
 
     /// Adds the address or renews its lifetime, which is rounded up to whole seconds.
@@ -258,17 +284,30 @@ impl VipManager {
 pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
     let mut route =
         NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
-    let (seq, mut addresses) = (route.next_seq(), BTreeSet::new());
+    let addresses = dump_addresses(&mut route)?.into_iter();
+    Ok(addresses.filter(|a| a.is_permanent && !a.is_link_local).map(|a| a.ip).collect())
+}
+
+fn dump_addresses(route: &mut NetlinkSocket) -> Result<Vec<AssignedAddress>, VipError> {
+    let (seq, mut addresses) = (route.next_seq(), Vec::new());
+    route.request_buffer.clear();
     route.request_buffer.start_message(RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, seq, &[0; 8]);
     let result = route.dump(seq, |message| {
-        if let Some(([_, _, flags, scope, ..], attributes)) = message.body.split_first_chunk::<8>()
-            && flags & IFA_F_PERMANENT != 0
-            && *scope != RT_SCOPE_LINK
+        if let Some((&[_, prefix_len, flags, scope, index @ ..], attributes)) =
+            message.body.split_first_chunk::<8>()
             // Attribute 2 is `IFA_LOCAL`. If it is absent, use attribute 1, `IFA_ADDRESS`.
             && let Some(bytes) = find_attr(attributes, 2).or_else(|| find_attr(attributes, 1))
+            && let Ok(ip) = <[u8; 4]>::try_from(bytes)
+                .map(IpAddr::from)
+                .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
         {
-            addresses.extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
-            addresses.extend(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            addresses.push(AssignedAddress {
+                ip,
+                prefix_len,
+                is_permanent: flags & IFA_F_PERMANENT != 0,
+                is_link_local: scope == RT_SCOPE_LINK,
+                link_index: u32::from_ne_bytes(index),
+            });
         }
     });
     result.map(|()| addresses).map_err(errno_mapper("list the addresses"))

@@ -56,6 +56,17 @@ impl Announcer {
         }))
     }
 
+    /// Works like [`Self::spawn`], but uses the BGP sessions of `running` where their settings
+    /// match, because a router accepts one session per host.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `spawn`.
+    pub fn spawn_sharing(backend: Backend, running: &[&Self]) -> Result<Self, AnnounceError> {
+        let Backend::Bgp(configs) = backend else { return Self::spawn(backend) };
+        Ok(Self(RunningBackend::Bgp(SpeakerGroup::spawn_sharing(configs, &bgp_groups(running))?)))
+    }
+
     /// Works like [`Self::spawn`], but also connects to the routing daemon, if the backend is one.
     ///
     /// # Errors
@@ -123,12 +134,33 @@ impl Announcer {
         Ok(())
     }
 
+    /// Ends this announcer's responsibility for `prefix`, which `successors` have announced with
+    /// new settings. Withdraws it wherever their announcement does not replace this one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `request_advertisement`.
+    pub fn hand_over(&self, prefix: IpNet, successors: &[&Self]) -> Result<(), AnnounceError> {
+        match &self.0 {
+            RunningBackend::Bgp(speakers) => speakers.hand_over(prefix, &bgp_groups(successors))?,
+            RunningBackend::Daemon(own) if successors.iter().any(|s| s.uses_daemon(own)) => {
+                own.reconciler.forget_prefix(prefix);
+            }
+            _ => self.request_advertisement(prefix, Advertisement::Withdrawn)?,
+        }
+        Ok(())
+    }
+
+    fn uses_daemon(&self, other: &DaemonBackend) -> bool {
+        matches!(&self.0, RunningBackend::Daemon(own) if own.config.daemon == other.config.daemon)
+    }
+
     /// With a routing daemon, this is the result of a background check that runs every ten seconds.
     /// The status of a built-in speaker is current.
     pub fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
         match &self.0 {
             RunningBackend::Bgp(speakers) => {
-                RouteStatus::from_bgp(speakers.status_by_peer(), prefix)
+                RouteStatus::from_bgp(speakers.status_by_peer(prefix), prefix)
             }
             RunningBackend::Ospf(speaker) => {
                 RouteStatus::from_ospf(&speaker.watch_status().borrow(), prefix)
@@ -193,4 +225,12 @@ impl Announcer {
             RunningBackend::Daemon(_) => {}
         }
     }
+}
+
+fn bgp_groups<'a>(announcers: &[&'a Announcer]) -> Vec<&'a SpeakerGroup> {
+    let group = |announcer: &&'a Announcer| match &announcer.0 {
+        RunningBackend::Bgp(speakers) => Some(speakers),
+        _ => None,
+    };
+    announcers.iter().filter_map(group).collect()
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tierce_bgp::offer::GRACEFUL_SHUTDOWN_COMMUNITY;
-use tierce_bgp::{BgpError, BgpTerm, IpNet, Ipv4Net, Med, SpeakerConfig};
+use tierce_bgp::{BgpError, BgpTerm, IpNet, Ipv4Net, Med, SpeakerConfig, SpeakerGroup};
 use tierce_ospf::{OspfConfig, OspfError, OspfTerm};
 use tierce_routing_daemons::{DaemonSettings, Route, RouterError, RoutingProtocol};
 
@@ -57,8 +57,11 @@ impl Backend {
     pub fn validate(&self, prefix: IpNet) -> Result<(), AnnounceError> {
         match self {
             Self::Bgp(configs) => {
-                for config in configs {
-                    config.validate()?;
+                SpeakerGroup::validate(configs)?;
+                if !configs.iter().any(|config| config.carries(prefix)) {
+                    return Err(BgpError::NoNextHop { prefix }.into());
+                }
+                for config in configs.iter().filter(|config| config.carries(prefix)) {
                     config.checked_med_for_prefix(prefix, config.med_base.0)?;
                 }
             }

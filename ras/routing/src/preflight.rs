@@ -47,7 +47,8 @@ pub async fn preflight(
 
 async fn preflight_bgp(configs: &[SpeakerConfig], prefix: IpNet, deadline: Instant) -> RouteStatus {
     let mut status = RouteStatus::default();
-    for config in configs {
+    for config in configs.iter().filter(|config| config.carries(prefix)) {
+        let peer = config.peer_address();
         let findings = tierce_bgp::preflight(config, prefix, deadline.into_std()).await;
         let is_up = findings.iter().any(|finding| matches!(finding, Anomaly::SessionReady { .. }));
         let (session, severity) = if is_up {
@@ -57,9 +58,9 @@ async fn preflight_bgp(configs: &[SpeakerConfig], prefix: IpNet, deadline: Insta
         };
         status.diagnostics.extend(findings.iter().map(|finding| {
             let grade = if finding.is_problem() { severity } else { PreflightGrade::Good };
-            Diagnostic::for_peer(config.peer, grade, finding)
+            Diagnostic::for_peer(&peer, grade, finding)
         }));
-        status.peers.push(Peer { name: config.peer.to_string(), session, advertised_metric: None });
+        status.peers.push(Peer { name: peer.to_string(), session, advertised_metric: None });
     }
     status
 }

@@ -80,6 +80,11 @@ impl RouteReconciler {
             .send_if_modified(|targets| targets.insert(prefix, target.clone()) != Some(target));
     }
 
+    /// Leaves the daemon's route as it is, and never touches it again.
+    pub(crate) fn forget_prefix(&self, prefix: IpNet) {
+        self.desired_routes.send_if_modified(|targets| targets.remove(&prefix).is_some());
+    }
+
     pub(crate) fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
         let observation = self.observation.borrow();
         let mut status = observation.routes.get(&prefix).cloned().unwrap_or_default();
@@ -106,6 +111,7 @@ impl ReconcilerTask {
     ) {
         loop {
             let targets = changes.borrow_and_update().clone();
+            self.confirmed_routes.retain(|prefix, _| targets.contains_key(prefix));
             let mut result = self.apply_desired_routes(&targets, &changes).await;
             // Verifying the routes occupies the daemon connection for a while, so skip it while a
             // route change is waiting.

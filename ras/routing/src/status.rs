@@ -1,9 +1,8 @@
 //! The state of a route and of its sessions, in one form for all backends.
 
 use std::fmt;
-use std::net::SocketAddr;
 
-use tierce_bgp::{DownReason, IpNet, RouteRole, SpeakerState};
+use tierce_bgp::{DownReason, IpNet, PeerAddress, RouteRole, SpeakerState};
 use tierce_ospf::{FloodState, NeighbourState};
 use tierce_routing_daemons::{ExportReport, PreflightAssessment, PreflightCheck, PreflightGrade};
 
@@ -70,7 +69,7 @@ impl Diagnostic {
     }
 
     pub(crate) fn for_peer(
-        peer: SocketAddr,
+        peer: &PeerAddress,
         grade: PreflightGrade,
         text: impl fmt::Display,
     ) -> Self {
@@ -135,7 +134,7 @@ impl fmt::Display for SessionState {
 
 impl RouteStatus {
     pub(crate) fn from_bgp(
-        speakers: Vec<(SocketAddr, tierce_bgp::SpeakerStatus)>,
+        speakers: Vec<(PeerAddress, tierce_bgp::SpeakerStatus)>,
         prefix: IpNet,
     ) -> Self {
         let mut status = Self::default();
@@ -143,7 +142,7 @@ impl RouteStatus {
             let problems = speaker.anomalies.iter().filter(|finding| finding.is_problem());
             status
                 .diagnostics
-                .extend(problems.map(|p| Diagnostic::for_peer(peer, PreflightGrade::Weak, p)));
+                .extend(problems.map(|p| Diagnostic::for_peer(&peer, PreflightGrade::Weak, p)));
             let offer = speaker.advertised_routes.get(&prefix);
             let session = match (speaker.state, speaker.last_down_reason) {
                 (SpeakerState::Established, _) => SessionState::Up(offer.map(|offer| offer.role)),

@@ -411,7 +411,15 @@ impl ConfigChecker {
     }
 
     fn check_socket_addresses(&mut self, config: &Config) {
-        if config.listen.port() == 0 {
+        let listen = config.listen_address();
+        if let Some(member) = config.find_member_unreachable_from(listen) {
+            self.report_warning(
+                "listen",
+                format!("{member} has no address in the family of {listen}, and cannot be reached"),
+                format!("set listen = \"[::]:{}\", which serves both families", listen.port()),
+            );
+        }
+        if listen.port() == 0 {
             self.report_error(
                 "listen",
                 "port 0 selects a different port at each start",
@@ -432,7 +440,7 @@ impl ConfigChecker {
         let member_addresses = config.members.iter().flat_map(|member| &member.addresses);
         let literals =
             member_addresses.filter_map(|address| Some(("member", address.parse().ok()?)));
-        for (key, address) in std::iter::once(("listen", config.listen)).chain(literals) {
+        for (key, address) in std::iter::once(("listen", listen)).chain(literals) {
             let mut services = config.tickets.iter().flat_map(|ticket| &ticket.addresses);
             if services.any(|service| service.ip == address.ip()) {
                 self.report_error(
@@ -442,7 +450,7 @@ impl ConfigChecker {
                 );
             }
         }
-        if config.metrics_address.is_some_and(|address| address == config.listen) {
+        if config.metrics_address.is_some_and(|address| address == listen) {
             self.report_error(
                 "metrics",
                 "`listen` uses the same address",

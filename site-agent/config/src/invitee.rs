@@ -24,7 +24,7 @@ impl Config {
         node: &str,
     ) -> Result<InviteeConfig, toml::ser::Error> {
         (self.node, self.ca_dir) = (Some(node.to_owned()), None);
-        self.listen = wildcard_address(self.listen, self.listen.port());
+        self.listen = self.listen.map(|listen| wildcard_address(listen, listen.port()));
         Ok(InviteeConfig {
             toml: self.render_preserving_comments(text)?,
             omitted_tables: Vec::new(),
@@ -81,7 +81,10 @@ impl Config {
             omitted_tables.extend(removed.map(|(table, _)| format!("{table} of {}", ticket.name)));
         }
         let port = site.addresses.first().and_then(|a| a.rsplit_once(':')?.1.parse().ok());
-        self.listen = wildcard_address(self.listen, port.unwrap_or(self.listen.port()));
+        let listen = self.listen_address();
+        if self.listen.is_some() || port.is_some_and(|port| port != listen.port()) {
+            self.listen = Some(wildcard_address(listen, port.unwrap_or(listen.port())));
+        }
         self.site.clone_from(&site.name);
         (self.node, self.ca_dir) = (site.nodes.first().map(|node| node.name.clone()), None);
         Ok(InviteeConfig { toml: self.render_preserving_comments(text)?, omitted_tables })
@@ -94,7 +97,7 @@ impl Config {
         let overrides = [
             ("site", Some(self.site.clone())),
             ("node", self.node.clone()),
-            ("listen", Some(self.listen.to_string())),
+            ("listen", self.listen.map(|listen| listen.to_string())),
             ("ca", None),
         ];
         let (mut text, mut at_top) = (String::new(), true);

@@ -23,6 +23,7 @@ mod explain;
 mod fences;
 mod invitee;
 pub mod limits;
+mod listen;
 mod node_timing;
 mod nodes;
 mod one_or_many;
@@ -263,7 +264,12 @@ fn syntax_error_from_toml(text: &str, path: &Path, error: &toml::de::Error) -> C
     let location = table.map_or_else(|| "at the top".to_owned(), |table| format!("in {table}"));
     let message = error.message();
     let description = if let Some(key) = UnknownKeyOrValue::from_field_error(message) {
-        format!("unknown key `{}` {location}; {}", key.given_name, key.hint())
+        let hint = if speakers::needs_routing_daemon(key.given_name, &key.allowed_names) {
+            speakers::USE_ROUTING_DAEMON_HINT.to_owned()
+        } else {
+            key.hint()
+        };
+        format!("unknown key `{}` {location}; {hint}", key.given_name)
     } else if let Some(unknown_value) = UnknownKeyOrValue::from_variant_error(message) {
         format!("unknown value `{}` {location}; {}", unknown_value.given_name, unknown_value.hint())
     } else {

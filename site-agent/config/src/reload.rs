@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tierce_remedy::Verb;
 
-use crate::types::Config;
+use crate::types::{Config, TicketConfig};
 
 impl Config {
     /// Describes each change in `new` that a running agent cannot apply, and how to make it
@@ -32,6 +32,10 @@ impl Config {
         require_unchanged(self.pki_dir() == new.pki_dir(), "pki", restart);
         require_unchanged(self.ca_dir == new.ca_dir, "ca", restart);
         require_unchanged(self.listen == new.listen, "listen", restart);
+        let can_reach_all =
+            |c: &Config| c.find_member_unreachable_from(self.listen_address()).is_none();
+        let keeps_reach = can_reach_all(new) || !can_reach_all(self);
+        require_unchanged(keeps_reach, "the address family of a member", restart);
         require_unchanged(self.control_socket() == new.control_socket(), "control", restart);
         require_unchanged(self.metrics_address == new.metrics_address, "metrics", restart);
         require_unchanged(self.recorder_dir == new.recorder_dir, "recorder", restart);
@@ -74,6 +78,20 @@ impl Config {
         };
         let (old, new) = (assignments(self).into_iter(), assignments(new));
         old.filter(|(id, ticket)| new.get(id).is_some_and(|other| other != ticket)).collect()
+    }
+
+    /// Returns true if both files have the ticket, with at most other addresses, routes and names.
+    pub fn differs_only_in_endpoints(&self, new: &Config, ticket: &str) -> bool {
+        let without_endpoints = |ticket: &TicketConfig| TicketConfig {
+            addresses: Vec::new(),
+            dns: Vec::new(),
+            bgp: None,
+            ospf: None,
+            routers: Vec::new(),
+            ..ticket.clone()
+        };
+        let pair = self.ticket(ticket).zip(new.ticket(ticket));
+        pair.is_some_and(|(old, new)| without_endpoints(old) == without_endpoints(new))
     }
 
     pub fn tickets_with_freeze_policy(&self) -> BTreeSet<String> {

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BgpError, HopMode, IpNet, MedBase, SpeakerConfig, TcpAuth, TcpAuthKey,
+    Asn, BfdConfig, BgpError, HopMode, IpNet, MedBase, PeerAddress, SpeakerConfig, TcpAuth,
+    TcpAuthKey,
 };
 use tierce_ospf::{AnnounceMethod, AuthAlgorithm};
 use tierce_routing::{AnnounceError, Backend, DaemonConfig};
@@ -24,6 +25,17 @@ use crate::values::RoutingDaemon;
 /// At most this much of a key file is read. Every valid BGP or OSPF key is shorter.
 const MAX_SECRET_BYTES: u64 = 256;
 
+pub(crate) const USE_ROUTING_DAEMON_HINT: &str =
+    "announce the route through BIRD or FRR, with [ticket.router]";
+
+/// Returns true if `key` asks a built-in speaker for something that only a routing daemon has.
+/// `table_keys` are the valid keys of the table in which it stands.
+pub(crate) fn needs_routing_daemon(key: &str, table_keys: &[&str]) -> bool {
+    let is_ospf = table_keys.contains(&"hello-interval");
+    let is_bgp = table_keys.contains(&"local-as") || table_keys.contains(&"ttl-security");
+    (is_ospf || is_bgp) && key == "vrf" || is_ospf && key == "bfd"
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum RouteConfigError {
     /// The speaker refuses the settings or the prefix.
@@ -36,6 +48,12 @@ pub enum RouteConfigError {
     NoBgpPeer,
     #[error("next hop {next_hop} is not in the same address family as {prefix}")]
     NextHopFamilyMismatch { next_hop: IpAddr, prefix: IpNet },
+    #[error("next-hop lists two addresses of one family")]
+    DuplicateNextHopFamily,
+    #[error("the session with {0} has no next hop in the family of any prefix")]
+    PeerWithoutPrefix(PeerAddress),
+    #[error("no peer and no next hop is in the address family of {0}")]
+    PrefixWithoutPeer(IpNet),
     #[error("{0} supports only BGP")]
     OspfUnsupported(RoutingDaemon),
     #[error("{} cannot be used: {reason}", path.display())]
@@ -122,37 +140,76 @@ impl BgpConfig {
         if self.peers.is_empty() {
             return Err(RouteConfigError::NoBgpPeer);
         }
-        let speakers = self
+        let mut speakers: Vec<_> = self
             .peers
             .iter()
             .map(|peer| self.load_speaker_config(peer))
             .collect::<Result<_, _>>()?;
+        tierce_bgp::assign_common_next_hops(&mut speakers, &self.next_hops);
         Ok(Backend::Bgp(speakers))
     }
 
+    /// Checks what needs all prefixes of the table: each prefix must have a peer, and each peer and
+    /// each key `next-hop` must serve a prefix. Reads no key file.
+    pub(crate) fn validate_families(&self) -> Result<(), RouteConfigError> {
+        let lists = self.peers.iter().map(|peer| &peer.next_hops).chain([&self.next_hops]);
+        for hops in lists {
+            if hops.len() > 2 || matches!(hops[..], [a, b] if a.is_ipv4() == b.is_ipv4()) {
+                return Err(RouteConfigError::DuplicateNextHopFamily);
+            }
+            if let (&[next_hop], Some(&prefix)) = (&hops[..], self.prefixes.first())
+                && self.prefixes.iter().all(|p| p.addr().is_ipv4() != next_hop.is_ipv4())
+            {
+                return Err(RouteConfigError::NextHopFamilyMismatch { next_hop, prefix });
+            }
+        }
+        let mut speakers: Vec<_> = self.peers.iter().map(|p| self.speaker_config(p)).collect();
+        tierce_bgp::assign_common_next_hops(&mut speakers, &self.next_hops);
+        let is_idle = |speaker: &&SpeakerConfig| !self.prefixes.iter().any(|p| speaker.carries(*p));
+        if let Some(speaker) = speakers.iter().find(is_idle) {
+            return Err(RouteConfigError::PeerWithoutPrefix(speaker.peer_address()));
+        }
+        let has_no_peer = |prefix: &&IpNet| !speakers.iter().any(|s| s.carries(**prefix));
+        match self.prefixes.iter().find(has_no_peer) {
+            Some(prefix) if !speakers.is_empty() => {
+                Err(RouteConfigError::PrefixWithoutPeer(*prefix))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn load_speaker_config(&self, peer: &BgpPeerConfig) -> Result<SpeakerConfig, RouteConfigError> {
+        let mut config = self.speaker_config(peer);
+        if let Some(path) = &peer.key_file {
+            config.tcp_auth = Some(TcpAuth::Md5(TcpAuthKey::new(read_secret(path)?)?));
+        }
+        Ok(config)
+    }
+
+    fn speaker_config(&self, peer: &BgpPeerConfig) -> SpeakerConfig {
         let (local, remote) = (Asn(self.local_as), Asn(peer.remote_as));
-        let mut config = SpeakerConfig::new(peer.address, remote, local, self.router_id);
+        let mut config = SpeakerConfig::new(peer.address.socket, remote, local, self.router_id);
         config.hold_time = self.hold_time.map_or(DEFAULT_BGP_HOLD_TIME, Duration::from);
         config.med_base = MedBase(tierce_bgp::BgpTerm(self.base_term.unwrap_or(0)));
-        match self.next_hop {
-            IpAddr::V4(hop) => config.next_hop_v4 = Some(hop),
-            IpAddr::V6(hop) => config.next_hop_v6 = Some(hop),
+        config.peer_interface.clone_from(&peer.address.interface);
+        config.local_addr = peer.source;
+        config.as_prepend_count = self.prepend.unwrap_or(0);
+        for next_hop in &peer.next_hops {
+            config.add_next_hop(*next_hop);
         }
-        if let Some(path) = &peer.key_file {
-            let key = TcpAuthKey::new(read_secret(path)?)?;
-            config.tcp_auth = Some(TcpAuth::Md5(key));
+        for community in &self.communities {
+            config.add_community(*community);
         }
         config.ttl_security_max_routers = peer.ttl_security.unwrap_or(false).then_some(0);
         if let Some(interval) = peer.bfd_interval {
-            let mut bfd = BfdConfig::new(peer.address.ip());
+            let mut bfd = BfdConfig::new(peer.address.socket.ip());
             bfd.packet_interval = interval.into();
             if let Some(routers) = peer.bfd_multihop {
                 bfd.hop_mode = HopMode::MultiHop { max_intermediate_routers: routers };
             }
             config.bfd = Some(bfd);
         }
-        Ok(config)
+        config
     }
 }
 
@@ -254,6 +311,47 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    fn parse_route(tables: &str) -> Result<crate::Config, String> {
+        let text = format!("{}{tables}", crate::VALID_TOML);
+        crate::Config::parse(&text, "x.toml".as_ref()).map_err(|error| error.to_string())
+    }
+
+    fn bgp_table(keys: &str, peers: &[&str]) -> String {
+        let peers = peers.iter().map(|peer| format!("{{ address = '{peer}', as = 65000 }}"));
+        let peers = peers.collect::<Vec<_>>().join(", ");
+        format!("[ticket.bgp]\nlocal-as = 65001\nrouter-id = '10.1.0.1'\npeer = [{peers}]\n{keys}")
+    }
+
+    #[test]
+    fn missing_features_of_built_in_speakers_name_the_routing_daemons() {
+        let ospf = "[ticket.ospf]\ninterface = 'eth1'\nrouter-id = '10.1.0.1'\n";
+        let (v4, v6) = ("prefix = '192.0.2.10/32'\n", "prefix = '2001:db8::10/128'\n");
+        let both = "prefix = ['192.0.2.10/32', '2001:db8::10/128']\n";
+        for tables in [
+            bgp_table(&format!("{v4}next-hop = '2001:db8::1'"), &["10.1.0.254"]),
+            bgp_table(v4, &["10.1.0.254", "fe80::1%eth0"]),
+            bgp_table(both, &["fe80::1%eth0"]),
+            bgp_table(&format!("{v4}vrf = 'red'"), &["10.1.0.254"]),
+            format!("{ospf}{v6}"),
+            format!("{ospf}{v4}bfd = '300ms'"),
+        ] {
+            let error = parse_route(&tables).unwrap_err();
+            assert!(error.contains("BIRD or FRR"), "{tables}: {error}");
+        }
+    }
+
+    #[test]
+    fn common_next_hop_reaches_other_family_only_if_it_has_no_session() {
+        let keys = "prefix = ['192.0.2.10/32', '2001:db8::10/128']\nnext-hop = '2001:db8::1'";
+        let count_ipv6_carriers = |peers: &[&str]| {
+            let route = parse_route(&bgp_table(keys, peers)).unwrap().tickets[0].routes().remove(1);
+            let Ok(Backend::Bgp(speakers)) = route.load_backend_settings() else { panic!() };
+            speakers.iter().filter(|speaker| speaker.carries(route.prefix())).count()
+        };
+        assert_eq!(count_ipv6_carriers(&["10.1.0.253", "10.1.0.254"]), 2);
+        assert_eq!(count_ipv6_carriers(&["10.1.0.253", "2001:db8::254"]), 1);
+    }
 
     #[test]
     fn read_secret_needs_private_file_with_non_empty_first_line() {

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use tierce_api::units::Span;
+use tierce_bgp::BgpError;
 use tierce_dns::{DnsError, format_client_delay};
 use tierce_remedy::{Tierce, Verb, remedy};
+use tierce_routing::AnnounceError;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition};
 use tierce_ticket::ids::{AttributeName, TicketName};
@@ -12,8 +14,8 @@ use tierce_ticket::limits;
 
 use crate::check::{ConfigChecker, DiagnosticLevel};
 use crate::error_context::closest_match;
-use crate::speakers::RouteConfigError;
-use crate::types::{Config, DnsConfig, RouteConfig, TicketConfig};
+use crate::speakers::{RouteConfigError, USE_ROUTING_DAEMON_HINT};
+use crate::types::{BgpConfig, Config, DnsConfig, RouteConfig, TicketConfig};
 use crate::value_syntax::resource_agent_syntax_error;
 use crate::values::{GateMode, Manager};
 
@@ -347,7 +349,11 @@ impl ConfigChecker {
         };
         let key_location = format!("{location}, {table}");
         match route.validate() {
-            Ok(()) => {}
+            // `check_bgp_families` reports a missing next hop.
+            Ok(())
+            | Err(RouteConfigError::RejectedBySpeaker(AnnounceError::Bgp(BgpError::NoNextHop {
+                ..
+            }))) => {}
             // An unusable key file is only a warning, because the agent must still start for the
             // tickets that do not need this key.
             Err(error @ RouteConfigError::KeyFile { .. }) => self.report_warning(
@@ -355,6 +361,9 @@ impl ConfigChecker {
                 format!("{error}: the ticket is not started here"),
                 "write the key into a file that only the agent can read: chmod 600",
             ),
+            Err(error @ RouteConfigError::RejectedBySpeaker(AnnounceError::OspfNeedsIpv4(_))) => {
+                self.report_error(&key_location, error.to_string(), USE_ROUTING_DAEMON_HINT);
+            }
             Err(error) => self.report_error(&key_location, error.to_string(), "correct it"),
         }
         if matches!(route, RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true))
@@ -405,8 +414,20 @@ impl ConfigChecker {
         }
         let has_gate = !ticket.addresses.is_empty()
             && ticket.addresses.iter().all(|address| address.gate != GateMode::Off);
+        if let Some(bgp) = &ticket.bgp {
+            self.check_bgp_families(bgp, &format!("{location}, bgp"));
+        }
         for route in ticket.routes() {
             self.check_route(&route, has_gate, location);
         }
+    }
+
+    fn check_bgp_families(&mut self, bgp: &BgpConfig, location: &str) {
+        let Err(error) = bgp.validate_families() else { return };
+        let hint = format!(
+            "give each family a peer or one next hop; for IPv4 over an IPv6 next hop, \
+             {USE_ROUTING_DAEMON_HINT}"
+        );
+        self.report_error(location, error.to_string(), hint);
     }
 }

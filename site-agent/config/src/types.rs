@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use tierce_api::units::Span;
-use tierce_bgp::IpNet;
+use tierce_bgp::{Community, IpNet, PeerAddress};
 use tierce_gate::ShutPolicy;
 use tierce_guard_client::GuardMode;
 use tierce_ospf::NetworkKind;
@@ -47,9 +47,9 @@ pub struct Config {
     /// that `tierce init` or `tierce pki new-authority` created in `data`.
     #[serde(rename = "ca")]
     pub ca_dir: Option<PathBuf>,
-    /// The UDP address for connections from other members. Default: 0.0.0.0:9930.
-    #[serde(default = "default_listen_address")]
-    pub listen: SocketAddr,
+    /// The UDP address for connections from other members. Default: 0.0.0.0:9930 if all members
+    /// have IPv4 addresses or the kernel lacks IPv6, and otherwise `[::]:9930`, which has both.
+    pub listen: Option<SocketAddr>,
     /// The control socket. Default: `/run/tierce/control.sock`, or `data`/control.sock if `data` is
     /// set.
     pub control: Option<PathBuf>,
@@ -86,10 +86,6 @@ pub struct Config {
     /// `/run/tierce`, `$XDG_RUNTIME_DIR/tierce` and `/dev/shm/tierce-UID`.
     #[serde(rename = "recorder")]
     pub recorder_dir: Option<PathBuf>,
-}
-
-fn default_listen_address() -> SocketAddr {
-    (Ipv4Addr::UNSPECIFIED, DEFAULT_MEMBER_PORT).into()
 }
 
 /// A program that runs when something changes: docs/alerts.md.
@@ -435,8 +431,16 @@ pub struct BgpConfig {
     /// The prefix to announce, such as 192.0.2.10/32, or a list of prefixes.
     #[serde(rename = "prefix", deserialize_with = "values::deserialize_prefixes")]
     pub prefixes: Vec<IpNet>,
-    /// The next hop of the route.
-    pub next_hop: IpAddr,
+    /// The next hop, or a list with one for each family. Default: the local address of each
+    /// session, which then carries only the prefixes of its own family.
+    #[serde(default, rename = "next-hop", deserialize_with = "one_or_many::deserialize")]
+    pub next_hops: Vec<IpAddr>,
+    /// The communities of the route, such as "65000:1". A large one has three numbers.
+    #[serde(default)]
+    pub communities: Vec<Community>,
+    /// How many extra copies of `local-as` the AS path has, up to 16. Routers compare that before
+    /// the MED, so use the same number at all sites. Default: 0.
+    pub prepend: Option<u8>,
     /// The term that gets the highest MED. Later terms get lower ones, so routers prefer them.
     /// Default: 0.
     pub base_term: Option<u64>,
@@ -455,8 +459,15 @@ pub struct BgpConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct BgpPeerConfig {
-    /// The address and port of the router.
-    pub address: SocketAddr,
+    /// The address and port of the router. A link-local address names its interface, as in
+    /// `[fe80::1%eth0]:179`. The default port is 179.
+    pub address: PeerAddress,
+    /// The local address of the session. Default: the kernel chooses it.
+    pub source: Option<IpAddr>,
+    /// The next hop for this router, or a list with one for each family. Default: `next-hop` of
+    /// `[ticket.bgp]`.
+    #[serde(default, rename = "next-hop", deserialize_with = "one_or_many::deserialize")]
+    pub next_hops: Vec<IpAddr>,
     /// The AS number of the router.
     #[serde(rename = "as")]
     pub remote_as: u32,

@@ -10,3 +10,4 @@ mod protection;
 mod reload;
 mod runner;
 mod runner_endpoints;
+mod runner_networks;

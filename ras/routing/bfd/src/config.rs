@@ -79,7 +79,9 @@ impl BfdConfig {
             return invalid("the addresses of the BFD session are of different families");
         }
         if matches!(self.peer, IpAddr::V6(v6) if v6.is_unicast_link_local()) {
-            return invalid("link-local BFD peers are not supported; use a global address");
+            return invalid(
+                "link-local BFD peers are not supported; use a global address, BIRD or FRR",
+            );
         }
         if !(MIN_PACKET_INTERVAL..=MAX_PACKET_INTERVAL).contains(&self.packet_interval) {
             return invalid("the BFD interval is outside 10 ms to 10 s");

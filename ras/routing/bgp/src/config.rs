@@ -9,6 +9,7 @@ use tierce_bfd::BfdConfig;
 use crate::error::BgpError;
 use crate::limits::{MAX_AS_PREPENDS, MAX_COMMUNITIES, MAX_HOLD_TIME, MIN_HOLD_TIME};
 use crate::med::{Asn, BgpTerm, Med, MedBase};
+use crate::notation::{Community, PeerAddress};
 use crate::session::{GracefulRestartPolicy, SessionConfig};
 use crate::tcp_security::TcpAuth;
 use crate::wire::PathAttributeTemplate;
@@ -17,6 +18,8 @@ use crate::wire::PathAttributeTemplate;
 #[derive(Debug, Clone)]
 pub struct SpeakerConfig {
     pub peer: SocketAddr,
+    /// The link on which the peer is. A link-local peer needs it.
+    pub peer_interface: Option<String>,
     pub peer_as: Asn,
     /// The source address, if the router requires a specific one. By default the system chooses.
     pub local_addr: Option<IpAddr>,
@@ -26,9 +29,9 @@ pub struct SpeakerConfig {
     /// The hold time to offer, 3 s to 65,535 s. The router drops a silent site after this time, or
     /// after its own hold time if that is lower.
     pub hold_time: Duration,
-    /// Required to announce IPv4 prefixes.
+    /// An IPv4 session defaults to its own address. An IPv6 session needs this for IPv4 prefixes.
     pub next_hop_v4: Option<Ipv4Addr>,
-    /// Required to announce IPv6 prefixes.
+    /// An IPv6 session defaults to its own address. An IPv4 session needs this for IPv6 prefixes.
     pub next_hop_v6: Option<Ipv6Addr>,
     /// The ticket term that maps to the worst MED. It must be the same at all sites, so that their
     /// MEDs are comparable.
@@ -54,6 +57,7 @@ impl SpeakerConfig {
     pub fn new(peer: SocketAddr, peer_as: Asn, local_as: Asn, router_id: Ipv4Addr) -> Self {
         Self {
             peer,
+            peer_interface: None,
             peer_as,
             local_addr: None,
             local_as,
@@ -70,6 +74,43 @@ impl SpeakerConfig {
             ttl_security_max_routers: None,
             bfd: None,
         }
+    }
+
+    pub fn peer_address(&self) -> PeerAddress {
+        PeerAddress { socket: self.peer, interface: self.peer_interface.clone() }
+    }
+
+    /// Sets the next hop for the family of `next_hop`, unless that family has one.
+    pub fn add_next_hop(&mut self, next_hop: IpAddr) {
+        match next_hop {
+            IpAddr::V4(hop) => self.next_hop_v4 = self.next_hop_v4.or(Some(hop)),
+            IpAddr::V6(hop) => self.next_hop_v6 = self.next_hop_v6.or(Some(hop)),
+        }
+    }
+
+    pub fn add_community(&mut self, community: Community) {
+        match community {
+            Community::Standard(value) => self.communities.push(value),
+            Community::Large(global, a, b) => self.large_communities.push((global, a, b)),
+        }
+    }
+
+    /// Returns true if the session has a next hop for the family of `prefix`.
+    pub fn carries(&self, prefix: IpNet) -> bool {
+        match prefix {
+            IpNet::V4(_) => self.peer.is_ipv4() || self.next_hop_v4.is_some(),
+            IpNet::V6(_) => self.peer.is_ipv6() || self.next_hop_v6.is_some(),
+        }
+    }
+
+    /// Returns true if the settings differ at most in the attributes of their routes.
+    pub(crate) fn has_same_session(&self, other: &Self) -> bool {
+        let session = |c: &Self| {
+            let security = (c.tcp_auth.clone(), c.ttl_security_max_routers);
+            let open = (c.local_as, c.peer_as, c.router_id, c.hold_time, c.graceful_restart_policy);
+            (c.peer_address(), c.local_addr, open, security, c.bfd)
+        };
+        session(self) == session(other)
     }
 
     /// Checks the settings without contacting the peer.
@@ -105,6 +146,17 @@ impl SpeakerConfig {
         if self.as_prepend_count > MAX_AS_PREPENDS {
             return invalid("the AS number is prepended more than 16 times");
         }
+        if self.as_prepend_count > 0 && self.local_as == self.peer_as {
+            return invalid("a route to a peer in the same AS has no AS path to prepend to");
+        }
+        if self.local_addr.is_some_and(|local| local.is_ipv4() != self.peer.is_ipv4()) {
+            return invalid("the source address and the peer are of different families");
+        }
+        if matches!(self.peer.ip(), IpAddr::V6(peer) if peer.is_unicast_link_local())
+            && self.peer_interface.is_none()
+        {
+            return invalid("a link-local peer needs its interface, as in [fe80::1%eth0]:179");
+        }
         if self.ttl_security_max_routers == Some(255) {
             return invalid("TTL security with 255 routers in between checks nothing");
         }
@@ -131,11 +183,7 @@ impl SpeakerConfig {
         if addr.is_multicast() || broadcast || (addr.is_unspecified() && prefix.prefix_len() > 0) {
             return bad_prefix("not a unicast prefix");
         }
-        let has_next_hop = match prefix {
-            IpNet::V4(_) => self.next_hop_v4.is_some(),
-            IpNet::V6(_) => self.next_hop_v6.is_some(),
-        };
-        if !has_next_hop {
+        if !self.carries(prefix) {
             return Err(BgpError::NoNextHop { prefix });
         }
         self.med_base.med_for_term(term)
@@ -165,6 +213,18 @@ impl SpeakerConfig {
     }
 }
 
+/// Gives each next hop to the peers of its family that have none. If no peer is of that family, all
+/// peers get it, so that their sessions carry both families.
+pub fn assign_common_next_hops(configs: &mut [SpeakerConfig], next_hops: &[IpAddr]) {
+    for hop in next_hops {
+        let is_same_family = |config: &SpeakerConfig| config.peer.is_ipv4() == hop.is_ipv4();
+        let has_own_session = configs.iter().any(is_same_family);
+        for config in configs.iter_mut().filter(|c| is_same_family(c) || !has_own_session) {
+            config.add_next_hop(*hop);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,6 +249,9 @@ mod tests {
         assert!(is_rejected(|config| config.router_id = Ipv4Addr::UNSPECIFIED));
         assert!(is_rejected(|config| config.hold_time = Duration::from_secs(2)));
         assert!(is_rejected(|config| config.as_prepend_count = 17));
+        assert!(is_rejected(|c| (c.peer_as, c.as_prepend_count) = (c.local_as, 1)));
+        assert!(is_rejected(|config| config.local_addr = Some(Ipv6Addr::LOCALHOST.into())));
+        assert!(is_rejected(|config| config.peer = "[fe80::1]:179".parse().unwrap()));
         assert!(is_rejected(|config| config.communities = vec![0; 33]));
         let mapped = |config: &mut SpeakerConfig| {
             config.next_hop_v6 = Some(Ipv4Addr::LOCALHOST.to_ipv6_mapped());

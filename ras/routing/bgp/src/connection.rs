@@ -55,11 +55,18 @@ impl BgpConnection {
             config.tcp_auth.as_ref(),
             config.ttl_security_max_routers,
         )?;
+        if let Some(name) = &config.peer_interface {
+            socket.bind_device(Some(name.as_bytes()))?;
+        }
         if let Some(local) = config.local_addr {
             socket.bind((local, 0).into())?;
         }
         let stream = timeout(CONNECT_TIMEOUT, socket.connect(peer)).await??;
         Ok(Self::new(stream, config.hold_time))
+    }
+
+    pub(crate) fn local_ip(&self) -> std::io::Result<std::net::IpAddr> {
+        Ok(self.stream.local_addr()?.ip())
     }
 
     /// Returns false if the backlog now exceeds `MAX_SEND_BACKLOG_BYTES`.

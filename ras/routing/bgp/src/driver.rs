@@ -11,7 +11,7 @@ use std::time::Instant;
 use ipnet::IpNet;
 use tierce_bfd::BfdConfig;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::AbortHandle;
 use tokio::time::sleep_until;
 
 use crate::anomaly::Anomaly;
@@ -24,6 +24,7 @@ use crate::offer::RouteOffer;
 use crate::session::{DownReason, NegotiatedParams};
 use crate::speaker::{Speaker, SpeakerEffect, SpeakerInput, SpeakerState};
 use crate::tcp_security;
+use crate::wire::PathAttributeTemplate;
 
 #[derive(Debug, Clone)]
 pub struct SpeakerStatus {
@@ -42,21 +43,21 @@ pub struct SpeakerStatus {
     pub bfd: Option<tierce_bfd::SessionStatus>,
 }
 
-/// A running speaker. Dropping the handle shuts it down cleanly.
+/// A running speaker. Dropping its last handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SpeakerHandle {
     config: SpeakerConfig,
     commands: mpsc::Sender<SpeakerCommand>,
     status: watch::Receiver<SpeakerStatus>,
-    task: JoinHandle<()>,
+    task: AbortHandle,
 }
 
 #[derive(Debug)]
 enum SpeakerCommand {
-    Announce { prefix: IpNet, term: BgpTerm, med: Med },
+    Announce { prefix: IpNet, term: BgpTerm, med: Med, attributes: PathAttributeTemplate },
     Withdraw { prefix: IpNet },
     Drain { prefix: IpNet },
-    AnnounceStandby { prefix: IpNet },
+    AnnounceStandby { prefix: IpNet, attributes: PathAttributeTemplate },
     PathDown,
     Shutdown { text: String },
 }
@@ -91,7 +92,7 @@ impl Speaker {
             pending_connect: None,
             bfd: None,
         };
-        let task = tokio::spawn(driver.run());
+        let task = tokio::spawn(driver.run()).abort_handle();
         Ok(SpeakerHandle { config, commands, status, task })
     }
 }
@@ -106,7 +107,8 @@ impl SpeakerHandle {
     /// queue is full, or the task has ended.
     pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
         let med = self.config.checked_med_for_prefix(prefix, term)?;
-        self.send_command(SpeakerCommand::Announce { prefix, term, med })
+        let attributes = self.config.path_attribute_template();
+        self.send_command(SpeakerCommand::Announce { prefix, term, med, attributes })
     }
 
     /// Withdraws `prefix`. Safety does not depend on withdrawals, because routers prefer a newer
@@ -141,7 +143,8 @@ impl SpeakerHandle {
     /// ended.
     pub fn announce_standby(&self, prefix: IpNet) -> Result<(), BgpError> {
         self.config.checked_med_for_prefix(prefix, self.config.med_base.0)?;
-        self.send_command(SpeakerCommand::AnnounceStandby { prefix })
+        let attributes = self.config.path_attribute_template();
+        self.send_command(SpeakerCommand::AnnounceStandby { prefix, attributes })
     }
 
     /// Removes all routes of this session at once, through BFD and by ending the session. Use it
@@ -156,6 +159,21 @@ impl SpeakerHandle {
         self.send_command(SpeakerCommand::PathDown)
     }
 
+    /// Returns another handle of this session, whose routes get the attributes of `config`. Returns
+    /// `None` if `config` needs a different session.
+    pub(crate) fn share_session(&self, config: &SpeakerConfig) -> Option<Self> {
+        (self.config.has_same_session(config) && !self.commands.is_closed()).then(|| Self {
+            config: config.clone(),
+            commands: self.commands.clone(),
+            status: self.status.clone(),
+            task: self.task.clone(),
+        })
+    }
+
+    pub(crate) fn shares_session_with(&self, other: &Self) -> bool {
+        self.commands.same_channel(&other.commands)
+    }
+
     pub fn config(&self) -> &SpeakerConfig {
         &self.config
     }
@@ -165,10 +183,10 @@ impl SpeakerHandle {
     }
 
     /// Sends `text` as the shutdown communication (RFC 9003), and waits for the task to end.
-    pub async fn shutdown(mut self, text: &str) {
+    pub async fn shutdown(self, text: &str) {
         let sent = self.send_command(SpeakerCommand::Shutdown { text: text.into() });
         if sent.is_ok() {
-            let _ = (&mut self.task).await;
+            self.commands.closed().await;
         }
     }
 
@@ -242,6 +260,11 @@ impl SpeakerDriver {
                 DriverEvent::Command(Some(command)) => self.handle_command(now, &command),
                 DriverEvent::ConnectFinished(outcome) => {
                     self.pending_connect = None;
+                    let outcome = outcome.and_then(|connection| {
+                        let local = SpeakerInput::LocalAddress(connection.local_ip()?);
+                        self.speaker.handle_input(now, local);
+                        Ok(connection)
+                    });
                     let input = match &outcome {
                         Ok(_) => SpeakerInput::Connected,
                         Err(error) => SpeakerInput::ConnectFailed(error.kind()),
@@ -283,13 +306,20 @@ impl SpeakerDriver {
                 _ => {}
             }
         }
+        if let SpeakerCommand::Announce { prefix, ref attributes, .. }
+        | SpeakerCommand::AnnounceStandby { prefix, ref attributes } = *command
+        {
+            self.speaker.handle_input(now, SpeakerInput::SetAttributes { prefix, attributes });
+        }
         let input = match *command {
-            SpeakerCommand::Announce { prefix, term, med } => {
+            SpeakerCommand::Announce { prefix, term, med, .. } => {
                 SpeakerInput::Announce { prefix, term, med }
             }
             SpeakerCommand::Withdraw { prefix } => SpeakerInput::Withdraw { prefix },
             SpeakerCommand::Drain { prefix } => SpeakerInput::Drain { prefix },
-            SpeakerCommand::AnnounceStandby { prefix } => SpeakerInput::AnnounceStandby { prefix },
+            SpeakerCommand::AnnounceStandby { prefix, .. } => {
+                SpeakerInput::AnnounceStandby { prefix }
+            }
             SpeakerCommand::PathDown => SpeakerInput::PathDown,
             SpeakerCommand::Shutdown { ref text } => SpeakerInput::Shutdown { text },
         };
@@ -383,7 +413,11 @@ impl SpeakerDriver {
                         connection.close().await;
                     }
                 }
-                SpeakerEffect::Up(peer) => established = Some(peer),
+                SpeakerEffect::Up(peer) => {
+                    // After a reload, the replaced speaker may have held the BFD session until now.
+                    anomalies.extend(self.ensure_bfd_started());
+                    established = Some(peer);
+                }
                 SpeakerEffect::Down(reason) => down_reason = Some(reason),
                 SpeakerEffect::Anomaly(anomaly) => anomalies.push(anomaly),
             }
@@ -399,7 +433,7 @@ impl SpeakerDriver {
     ) {
         let (state, advertised) = (self.speaker.state(), self.speaker.advertised_routes());
         let bfd = self.bfd.as_ref().map(|bfd| bfd.status.borrow().clone());
-        let peer = self.config.peer;
+        let peer = self.config.peer_address();
         if let Some(negotiated) = &established {
             tracing::info!(
                 %peer,

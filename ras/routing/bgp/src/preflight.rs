@@ -123,6 +123,7 @@ fn check_next_hop_is_local(config: &SpeakerConfig, prefix: IpNet) -> Option<Anom
         IpNet::V4(_) => IpAddr::V4(config.next_hop_v4?),
         IpNet::V6(_) => IpAddr::V6(config.next_hop_v6?),
     };
+    // A link-local address cannot be bound without its interface, which gives another error.
     let bind_result = UdpSocket::bind((next_hop, 0));
     let is_remote = bind_result.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
     is_remote.then_some(Anomaly::NextHopNotLocal { next_hop })

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -63,6 +64,8 @@ pub enum SpeakerInput<'a> {
     Start,
     /// The connection that `SpeakerEffect::Connect` requested is established.
     Connected,
+    /// The connection's own address, which is the default next hop. It precedes `Connected`.
+    LocalAddress(IpAddr),
     ConnectFailed(ErrorKind),
     ConnectionClosed,
     /// The peer has stopped reading from the connection.
@@ -73,6 +76,11 @@ pub enum SpeakerInput<'a> {
         prefix: IpNet,
         term: BgpTerm,
         med: Med,
+    },
+    /// Sets the attributes that the next announcements of a prefix have.
+    SetAttributes {
+        prefix: IpNet,
+        attributes: &'a PathAttributeTemplate,
     },
     Withdraw {
         prefix: IpNet,
@@ -123,7 +131,9 @@ struct RouteEntry {
 #[derive(Debug)]
 pub struct Speaker {
     config: SpeakerConfig,
-    attribute_template: PathAttributeTemplate,
+    /// Overrides the attributes of `config`, because tickets may share a session.
+    attributes_by_prefix: BTreeMap<IpNet, PathAttributeTemplate>,
+    local_ip: Option<IpAddr>,
     state: SpeakerState,
     session: Option<BgpSession>,
     routes: BTreeMap<IpNet, RouteEntry>,
@@ -145,7 +155,8 @@ impl Speaker {
     pub fn new(config: SpeakerConfig) -> Result<Self, BgpError> {
         config.validate()?;
         Ok(Self {
-            attribute_template: config.path_attribute_template(),
+            attributes_by_prefix: BTreeMap::new(),
+            local_ip: None,
             config,
             state: SpeakerState::Idle,
             session: None,
@@ -168,6 +179,12 @@ impl Speaker {
                 self.connect();
             }
             SpeakerInput::Start => {}
+            SpeakerInput::LocalAddress(ip) => self.local_ip = Some(ip),
+            SpeakerInput::SetAttributes { prefix, attributes } => {
+                if self.has_room_for(prefix) {
+                    self.attributes_by_prefix.insert(prefix, attributes.clone());
+                }
+            }
             SpeakerInput::Connected if self.state == SpeakerState::Connect => {
                 self.session = Some(BgpSession::new(self.config.session_config(), now));
                 self.state = SpeakerState::OpenSent;
@@ -246,6 +263,16 @@ impl Speaker {
         })
     }
 
+    fn has_room_for(&self, prefix: IpNet) -> bool {
+        self.routes.contains_key(&prefix) || self.routes.len() < MAX_PREFIXES_PER_SPEAKER
+    }
+
+    fn path_attributes(&self, prefix: IpNet) -> PathAttributeTemplate {
+        let own = self.attributes_by_prefix.get(&prefix).cloned();
+        let attributes = own.unwrap_or_else(|| self.config.path_attribute_template());
+        attributes.with_default_next_hop(self.local_ip)
+    }
+
     fn announce_as_holder(&mut self, prefix: IpNet, term: BgpTerm, med: Med) {
         let newest = self.routes.get(&prefix).and_then(|entry| entry.newest_term);
         if let Some(newest) = newest.filter(|newest| *newest > term) {
@@ -258,7 +285,7 @@ impl Speaker {
     /// Records `offer` for this and later sessions, and sends it if a session is established. If
     /// `term` is `None`, the prefix keeps its recorded term.
     fn store_and_send_offer(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: RouteOffer) {
-        if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES_PER_SPEAKER {
+        if !self.has_room_for(prefix) {
             return self.report_anomaly(Anomaly::TooManyPrefixes);
         }
         let entry =
@@ -269,7 +296,7 @@ impl Speaker {
             return;
         }
         if self.peer_supports_family(&prefix) {
-            let updates = self.attribute_template.encode_announcements(offer, &[prefix]);
+            let updates = self.path_attributes(prefix).encode_announcements(offer, &[prefix]);
             self.pending_effects.extend(updates.into_iter().map(SpeakerEffect::Send));
         } else {
             self.report_anomaly(Anomaly::FamilyNotNegotiated {
@@ -303,17 +330,17 @@ impl Speaker {
 
     /// Groups prefixes with equal attributes, to minimize the number of UPDATEs.
     fn announce_all(&mut self) {
-        let mut by_offer: BTreeMap<RouteOffer, Vec<IpNet>> = BTreeMap::new();
+        let mut by_offer: BTreeMap<_, Vec<IpNet>> = BTreeMap::new();
         let mut missing = [false; 2];
         for (prefix, offer) in self.desired_routes() {
             if self.peer_supports_family(&prefix) {
-                by_offer.entry(offer).or_default().push(prefix);
+                by_offer.entry((offer, self.path_attributes(prefix))).or_default().push(prefix);
             } else {
                 missing[usize::from(matches!(prefix, IpNet::V6(_)))] = true;
             }
         }
-        for (offer, prefixes) in by_offer {
-            let updates = self.attribute_template.encode_announcements(offer, &prefixes);
+        for ((offer, attributes), prefixes) in by_offer {
+            let updates = attributes.encode_announcements(offer, &prefixes);
             self.pending_effects.extend(updates.into_iter().map(SpeakerEffect::Send));
         }
         for (is_ipv6, missing) in [(false, missing[0]), (true, missing[1])] {

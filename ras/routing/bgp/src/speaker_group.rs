@@ -1,10 +1,10 @@
 //! One to eight peers behind one handle, so that a site's prefix goes to all of its edge routers.
 //!
 //! Each peer has its own speaker, and none waits for another. An announcement is validated against
-//! the settings of all speakers first, so one that is invalid for any peer is sent to none.
+//! the settings of all speakers first, so one that is invalid for any peer is sent to none. A
+//! prefix goes only to the peers that have a next hop for its family.
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Instant;
@@ -17,6 +17,7 @@ use crate::driver::{SpeakerHandle, SpeakerStatus};
 use crate::error::BgpError;
 use crate::limits::MAX_SPEAKERS_PER_GROUP;
 use crate::med::BgpTerm;
+use crate::notation::PeerAddress;
 use crate::offer::RouteRole;
 use crate::speaker::Speaker;
 
@@ -39,9 +40,34 @@ impl SpeakerGroup {
     ///
     /// # Errors
     ///
-    /// Fails if there is no peer or more than `MAX_SPEAKERS_PER_GROUP`, a peer appears twice, or
-    /// `Speaker::spawn` fails.
+    /// Fails if `validate` or `Speaker::spawn` fails.
     pub fn spawn(configs: Vec<SpeakerConfig>) -> Result<Self, BgpError> {
+        Self::spawn_sharing(configs, &[])
+    }
+
+    /// Works like [`Self::spawn`], but uses the sessions of `running` where their settings match. A
+    /// session ends with the last group that uses it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `spawn`.
+    pub fn spawn_sharing(configs: Vec<SpeakerConfig>, running: &[&Self]) -> Result<Self, BgpError> {
+        Self::validate(&configs)?;
+        let share_or_spawn = |config: SpeakerConfig| {
+            let mut speakers = running.iter().flat_map(|group| &group.0);
+            let shared = speakers.find_map(|speaker| speaker.share_session(&config));
+            shared.map_or_else(|| Speaker::spawn(config), Ok)
+        };
+        configs.into_iter().map(share_or_spawn).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Checks the settings without contacting a peer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no peer or more than `MAX_SPEAKERS_PER_GROUP`, a peer appears twice, or
+    /// its settings are invalid.
+    pub fn validate(configs: &[SpeakerConfig]) -> Result<(), BgpError> {
         let invalid = |reason: String| Err(BgpError::InvalidConfig { reason });
         if !(1..=MAX_SPEAKERS_PER_GROUP).contains(&configs.len()) {
             return invalid(format!(
@@ -52,11 +78,12 @@ impl SpeakerGroup {
         for (index, config) in configs.iter().enumerate() {
             config.validate()?;
             // Two sessions between the same addresses would keep replacing each other.
-            if configs[..index].iter().any(|earlier| earlier.peer == config.peer) {
-                return invalid(format!("{} is configured twice as a peer", config.peer));
+            let peer = config.peer_address();
+            if configs[..index].iter().any(|earlier| earlier.peer_address() == peer) {
+                return invalid(format!("{peer} is configured twice as a peer"));
             }
         }
-        configs.into_iter().map(Speaker::spawn).collect::<Result<_, _>>().map(Self)
+        Ok(())
     }
 
     /// Announces a prefix with a term to all peers; see [`SpeakerHandle::announce`].
@@ -67,7 +94,7 @@ impl SpeakerGroup {
     /// if a speaker is busy or has stopped.
     pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
         self.validate_announcement(prefix, Some(term))?;
-        self.send_to_all(|speaker| speaker.announce(prefix, term))
+        send_to_all(self.carriers(prefix), |speaker| speaker.announce(prefix, term))
     }
 
     /// Withdraws a prefix from all peers.
@@ -76,7 +103,20 @@ impl SpeakerGroup {
     ///
     /// Fails if a speaker is busy or has stopped. The other speakers still get the command.
     pub fn withdraw(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.send_to_all(|speaker| speaker.withdraw(prefix))
+        send_to_all(self.carriers(prefix), |speaker| speaker.withdraw(prefix))
+    }
+
+    /// Withdraws a prefix from the sessions on which none of `successors` carries it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `withdraw`.
+    pub fn hand_over(&self, prefix: IpNet, successors: &[&Self]) -> Result<(), BgpError> {
+        let is_abandoned = |speaker: &&SpeakerHandle| {
+            let mut heirs = successors.iter().flat_map(|group| group.carriers(prefix));
+            !heirs.any(|heir| heir.shares_session_with(speaker))
+        };
+        send_to_all(self.carriers(prefix).filter(is_abandoned), |speaker| speaker.withdraw(prefix))
     }
 
     /// Marks a prefix with GRACEFUL_SHUTDOWN at all peers; see `SpeakerHandle::drain`.
@@ -85,7 +125,7 @@ impl SpeakerGroup {
     ///
     /// Fails if a speaker is busy or has stopped. The other speakers still get the command.
     pub fn drain(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.send_to_all(|speaker| speaker.drain(prefix))
+        send_to_all(self.carriers(prefix), |speaker| speaker.drain(prefix))
     }
 
     /// Announces a prefix as a standby; see [`SpeakerHandle::announce_standby`].
@@ -96,7 +136,7 @@ impl SpeakerGroup {
     /// speaker is busy or has stopped.
     pub fn announce_standby(&self, prefix: IpNet) -> Result<(), BgpError> {
         self.validate_announcement(prefix, None)?;
-        self.send_to_all(|speaker| speaker.announce_standby(prefix))
+        send_to_all(self.carriers(prefix), |speaker| speaker.announce_standby(prefix))
     }
 
     /// Takes all routes away from all peers; see [`SpeakerHandle::set_path_down`].
@@ -105,20 +145,23 @@ impl SpeakerGroup {
     ///
     /// Fails if a speaker is busy or has stopped. The other speakers still get the command.
     pub fn set_path_down(&self) -> Result<(), BgpError> {
-        self.send_to_all(SpeakerHandle::set_path_down)
+        send_to_all(self.0.iter(), SpeakerHandle::set_path_down)
     }
 
-    pub fn status_by_peer(&self) -> Vec<(SocketAddr, SpeakerStatus)> {
+    /// Omits the peers that do not get `prefix`.
+    pub fn status_by_peer(&self, prefix: IpNet) -> Vec<(PeerAddress, SpeakerStatus)> {
         let peer_status = |speaker: &SpeakerHandle| {
-            (speaker.config().peer, speaker.watch_status().borrow().clone())
+            (speaker.config().peer_address(), speaker.watch_status().borrow().clone())
         };
-        self.0.iter().map(peer_status).collect()
+        self.carriers(prefix).map(peer_status).collect()
     }
 
     pub fn prefix_coverage(&self, prefix: IpNet) -> PrefixCoverage {
-        let mut coverage =
-            PrefixCoverage { total_peers: self.0.len(), ..PrefixCoverage::default() };
-        for speaker in &self.0 {
+        let mut coverage = PrefixCoverage {
+            total_peers: self.carriers(prefix).count(),
+            ..PrefixCoverage::default()
+        };
+        for speaker in self.carriers(prefix) {
             match speaker
                 .watch_status()
                 .borrow()
@@ -188,16 +231,23 @@ impl SpeakerGroup {
     }
 
     fn validate_announcement(&self, prefix: IpNet, term: Option<BgpTerm>) -> Result<(), BgpError> {
-        self.0.iter().map(SpeakerHandle::config).try_for_each(|config| {
+        if self.carriers(prefix).next().is_none() {
+            return Err(BgpError::NoNextHop { prefix });
+        }
+        self.carriers(prefix).map(SpeakerHandle::config).try_for_each(|config| {
             config.checked_med_for_prefix(prefix, term.unwrap_or(config.med_base.0)).map(drop)
         })
     }
 
-    /// Continues after a failure, and returns the first error.
-    fn send_to_all(
-        &self,
-        send: impl Fn(&SpeakerHandle) -> Result<(), BgpError>,
-    ) -> Result<(), BgpError> {
-        self.0.iter().map(send).fold(Ok(()), Result::and)
+    fn carriers(&self, prefix: IpNet) -> impl Iterator<Item = &SpeakerHandle> {
+        self.0.iter().filter(move |speaker| speaker.config().carries(prefix))
     }
+}
+
+/// Continues after a failure, and returns the first error.
+fn send_to_all<'a>(
+    speakers: impl Iterator<Item = &'a SpeakerHandle>,
+    send: impl Fn(&SpeakerHandle) -> Result<(), BgpError>,
+) -> Result<(), BgpError> {
+    speakers.map(send).fold(Ok(()), Result::and)
 }

@@ -5,7 +5,7 @@
 //! section 6.1 names. A speaker does not need a peer's UPDATEs, so it does not decode them.
 
 use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use bytes::{Buf, Bytes, BytesMut};
 use ipnet::IpNet;
@@ -248,8 +248,8 @@ pub fn encode_keepalive() -> Bytes {
     frame_message(4, &[])
 }
 
-/// Attributes that all routes of a speaker share.
-#[derive(Debug, Clone)]
+/// The attributes of a route that do not depend on its term or role.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PathAttributeTemplate {
     pub local_as: Asn,
     /// An iBGP route has an empty AS path, and carries LOCAL_PREF.
@@ -264,6 +264,16 @@ pub struct PathAttributeTemplate {
 }
 
 impl PathAttributeTemplate {
+    /// Fills in the next hop for the family of `local_ip`, unless that family has one.
+    pub(crate) fn with_default_next_hop(mut self, local_ip: Option<IpAddr>) -> Self {
+        match local_ip {
+            Some(IpAddr::V4(ip)) => self.next_hop_v4 = self.next_hop_v4.or(Some(ip)),
+            Some(IpAddr::V6(ip)) => self.next_hop_v6 = self.next_hop_v6.or(Some(ip)),
+            None => {}
+        }
+        self
+    }
+
     /// Returns UPDATE messages. Prefixes whose family has no next hop are omitted.
     pub fn encode_announcements(&self, offer: RouteOffer, prefixes: &[IpNet]) -> Vec<Bytes> {
         let (v4, v6) = split_by_family(prefixes);
@@ -278,7 +288,9 @@ impl PathAttributeTemplate {
         if let Some(next_hop_global) = self.next_hop_v6 {
             for nlri in v6.chunks(MAX_PREFIXES_PER_UPDATE) {
                 let nlri = nlri.into();
-                let reach = MpReach::Ipv6Unicast { next_hop_global, next_hop_local: None, nlri };
+                // Without a global address, both fields carry the link-local one, as FRR does it.
+                let next_hop_local = Some(next_hop_global).filter(Ipv6Addr::is_unicast_link_local);
+                let reach = MpReach::Ipv6Unicast { next_hop_global, next_hop_local, nlri };
                 let reach = extended_optional_attribute(PathAttributeValue::MpReach(reach));
                 updates.push(encode_update(vec![], self.build_attributes(offer, [reach]), vec![]));
             }

@@ -70,8 +70,12 @@ async fn group_rejects_missing_next_hop_and_invalid_peer_lists() {
     let speakers =
         SpeakerGroup::spawn(vec![site_speaker_config(1, router.local_addr()), without_hop])
             .unwrap();
-    let result = speakers.announce(service_prefix(), BgpTerm(1_007));
-    assert_eq!(result, Err(BgpError::NoNextHop { prefix: service_prefix() }));
+    speakers.announce(service_prefix(), BgpTerm(1_007)).unwrap();
+    let prefix = "2001:db8::10/128".parse().unwrap();
+    let mut only_ipv4 = site_speaker_config(2, router.local_addr());
+    only_ipv4.next_hop_v6 = None;
+    let result = SpeakerGroup::spawn(vec![only_ipv4]).unwrap().announce(prefix, BgpTerm(1_007));
+    assert_eq!(result, Err(BgpError::NoNextHop { prefix }));
     let duplicates = vec![site_speaker_config(1, router.local_addr()); 2];
     assert!(matches!(SpeakerGroup::spawn(duplicates), Err(BgpError::InvalidConfig { .. })));
     assert!(matches!(SpeakerGroup::spawn(vec![]), Err(BgpError::InvalidConfig { .. })));

@@ -116,7 +116,8 @@ impl BoothExport<'_> {
         output.push_line(EXPORT_HEADER);
         output.push_blank_line();
         output.push_line(&format!("name=\"{}\"", config.tenant));
-        let port = config.listen.port().checked_sub(1).filter(|port| *port > 0).unwrap_or(9929);
+        let port =
+            config.listen_address().port().checked_sub(1).filter(|port| *port > 0).unwrap_or(9929);
         output.push_line(&format!("port=\"{port}\""));
         self.add_note("port", Info, format!("{port}: both can run side by side"));
         self.add_note(

@@ -184,9 +184,18 @@ impl Agent {
         self.shared.runner.reconfigure(new.tickets.clone(), runner_timing(self.lease_timing, &new));
         // Wait until the runner has applied the new settings. The runner gives commands priority
         // over a reconfiguration, so a later start could otherwise use the old settings.
-        self.shared.runner.view().await;
+        let runs = self.shared.runner.view().await.tickets;
         self.freeze_policy_tickets = new.tickets_with_freeze_policy();
-        let changed = old.changed_tickets(&new);
+        let (applied, changed): (Vec<_>, Vec<_>) =
+            old.changed_tickets(&new).into_iter().partition(|name| {
+                let is_pending =
+                    |run: &LocalTicketStatus| run.is_active() && run.has_pending_settings;
+                old.differs_only_in_endpoints(&new, name) && !runs.get(name).is_some_and(is_pending)
+            });
+        if !applied.is_empty() {
+            let names = applied.join(", ");
+            messages.push(format!("the addresses, routes and names of {names} are in force"));
+        }
         if !changed.is_empty() {
             messages.push(format!("settings of {} apply at their next start", changed.join(", ")));
         }

@@ -56,7 +56,11 @@ async fn bind_with_retries(config: &Config) -> Link {
         let report_config = config.clone();
         let report_provider =
             std::sync::Arc::new(move |_: &_| report::collect_packed_diagnostics(&report_config));
-        match Link::bind_for_standby_node(config.listen, &config.pki_dir(), report_provider) {
+        match Link::bind_for_standby_node(
+            config.listen_address(),
+            &config.pki_dir(),
+            report_provider,
+        ) {
             Ok(link) => return link,
             Err(_) if has_warned => {}
             Err(error) => tracing::warn!("cannot serve report requests during standby: {error}"),
@@ -101,7 +105,7 @@ mod tests {
         );
         let mut config = Config::parse(&text, &dir.path().join("agent.toml")).unwrap();
         let port_blocker = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        config.listen = port_blocker.local_addr().unwrap();
+        config.listen = port_blocker.local_addr().ok();
         let short_lived_ca = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
         let short_lived_ca = short_lived_ca.with_certificate_lifetime(Duration::from_secs(5));
         short_lived_ca

@@ -250,7 +250,7 @@ pub(super) async fn start_agent(
     };
     let marker_dir = tierce_trace::default_tmpfs_dir();
     let host = Host::start_for_single_member(HostOptions {
-        listen_addr: config.listen,
+        listen_addr: config.listen_address(),
         link_settings: link,
         boot_marker_dir: marker_dir,
     })?;

@@ -34,7 +34,7 @@ impl UplinkMonitor {
         let (cut_off_tx, is_cut_off) = watch::channel(false);
         let others = config.members.iter().filter(|member| member.name != config.site);
         let names: Vec<String> = others.flat_map(|member| member.addresses.clone()).collect();
-        let source = config.listen.ip();
+        let source = config.listen_address().ip();
         let known_targets = move || -> Option<Vec<_>> {
             let targets: Vec<_> =
                 names.iter().map(|name| Resolver::global().cached_targets(name)).collect();

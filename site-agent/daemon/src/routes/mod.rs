@@ -4,12 +4,12 @@
 //! has to send one message, and never waits.
 //!
 //! Invariant *one session*: tickets whose settings differ only in the prefix share an announcer,
-//! because a router accepts one session per host.
+//! because a router accepts one session per host. Announcers share the BGP sessions that they have
+//! in common.
 
 mod diagnostics;
 mod speaker_thread;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -75,13 +75,15 @@ impl RouteAnnouncers {
 
     /// After a change of settings, withdraws the routes that no ticket has any more, including
     /// standby routes. Also closes unused router sessions: a router accepts one session per host,
-    /// so an old session would block its replacement.
+    /// so an old session would block its replacement. Start the routes of `in_use` first.
     pub(crate) fn remove_unused(&mut self, old_routes: &[RouteConfig], in_use: &[&RouteConfig]) {
         for route in old_routes.iter().filter(|route| !in_use.contains(route)) {
             let prefix = route.prefix();
-            if let Some(announcer) = self.announcers.get(&route.speaker_sharing_key())
-                && let Err(error) =
-                    announcer.request_advertisement(prefix, Advertisement::Withdrawn)
+            let find = |route: &RouteConfig| self.announcers.get(&route.speaker_sharing_key());
+            let successors = in_use.iter().filter(|other| other.prefix() == prefix);
+            let successors: Vec<_> = successors.filter_map(|other| find(other)).collect();
+            if let Some(announcer) = find(route)
+                && let Err(error) = announcer.hand_over(prefix, &successors)
             {
                 tracing::warn!(
                     %prefix,
@@ -133,21 +135,20 @@ impl RouteAnnouncers {
         &mut self,
         route: &RouteConfig,
     ) -> Result<&Announcer, RouteUpdateError> {
-        Ok(match self.announcers.entry(route.speaker_sharing_key()) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                let backend = route.load_backend_settings()?;
-                // A routing daemon sends its own keepalives.
-                let _runtime = match (&backend, &mut self.speaker_thread) {
-                    (Backend::Daemon(_), _) => None,
-                    (_, Some(thread)) => Some(thread.handle().enter()),
-                    (_, vacant @ None) => {
-                        Some(vacant.insert(SpeakerThread::spawn()?).handle().enter())
-                    }
-                };
-                entry.insert(Announcer::spawn(backend)?)
-            }
-        })
+        let key = route.speaker_sharing_key();
+        if !self.announcers.contains_key(&key) {
+            let backend = route.load_backend_settings()?;
+            // A routing daemon sends its own keepalives.
+            let _runtime = match (&backend, &mut self.speaker_thread) {
+                (Backend::Daemon(_), _) => None,
+                (_, Some(thread)) => Some(thread.handle().enter()),
+                (_, vacant @ None) => Some(vacant.insert(SpeakerThread::spawn()?).handle().enter()),
+            };
+            let running: Vec<_> = self.announcers.values().collect();
+            let announcer = Announcer::spawn_sharing(backend, &running)?;
+            self.announcers.insert(key.clone(), announcer);
+        }
+        Ok(&self.announcers[&key])
     }
 }
 

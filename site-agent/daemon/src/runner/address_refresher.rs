@@ -17,6 +17,8 @@ pub(super) struct AddressRefresh {
     pub(super) prefix_len: u8,
     pub(super) interface: String,
     pub(super) deadline: HolderTime,
+    /// The address stays after `deadline`, but is not restored any more.
+    pub(super) outlives_lease: bool,
 }
 
 #[derive(Default)]
@@ -95,6 +97,7 @@ mod tests {
             prefix_len: 32,
             interface: "eth0".to_owned(),
             deadline: HolderTime::from_nanos(deadline_ns),
+            outlives_lease: false,
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tierce_api::control::RouteView;
 use tierce_config::GateMode;
-use tierce_config::{AddressConfig, Config, DnsConfig, RouteConfig};
+use tierce_config::{AddressConfig, Config, DnsConfig};
 use tierce_dns::PreparedUpdate;
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, Link, VipError, VipManager};
 use tierce_gate::{Deadline, Gate, GateError, IntentStore, flush_conntrack};
@@ -22,11 +22,10 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::address_refresher::{AddressRefresh, AddressRefresher};
+use super::address_repair::{AddressRepairTarget, AddressWriter, INFINITE_ADDRESS_LIFETIME};
 use super::settings::{LeaseLossAction, TicketSettings};
 use crate::routes::RouteAnnouncers;
 
-/// The address lifetime under loss policy `freeze`, where the address must outlive the lease.
-const INFINITE_ADDRESS_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
 /// The kernel keeps an address for at least one second, so a much shorter lease refreshes it only
 /// this often. Each refresh takes the kernel's global routing lock, and wakes all routing daemons.
 const SHORT_LEASE_REFRESH_INTERVAL: Duration = Duration::from_millis(300);
@@ -74,6 +73,7 @@ pub(crate) struct Endpoints {
     gate_intents: IntentStore,
     vip_manager: LazyHandle<VipManager>,
     address_refresher: Option<AddressRefresher>,
+    pub(super) address_repair: AddressRepairTarget,
     addresses_refreshed_at: HolderTime,
     has_short_lease: bool,
     pub(super) route_announcers: RouteAnnouncers,
@@ -89,6 +89,7 @@ impl Endpoints {
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
             address_refresher: None,
+            address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
             has_short_lease: tierce_config::needs_kernel_enforcement(&config.timing()),
             route_announcers: RouteAnnouncers::default(),
@@ -111,10 +112,11 @@ impl Endpoints {
                 }
             }
             if address.interface.is_some() && matches!(self.vip_manager, LazyHandle::Unopened) {
-                let opened = spawn_address_refresher().and_then(|refresher| {
-                    self.address_refresher = Some(refresher);
-                    Ok(VipManager::open()?)
-                });
+                let opened =
+                    spawn_address_refresher(self.address_repair.clone()).and_then(|refresher| {
+                        self.address_refresher = Some(refresher);
+                        Ok(VipManager::open()?)
+                    });
                 self.vip_manager = match opened {
                     Ok(vip) => LazyHandle::Ready(vip),
                     Err(error) => LazyHandle::Unavailable(error.to_string()),
@@ -224,8 +226,9 @@ impl Endpoints {
             .map_or(INFINITE_ADDRESS_LIFETIME, |deadline| deadline.since(super::clock::now()));
         let vip = self.vip_manager()?;
         let link = vip.find_link(name)?;
-        vip.add_address(link, address.ip, prefix_length(address), lifetime)
-            .map_err(EndpointError::from)
+        vip.add_address(link, address.ip, prefix_length(address), lifetime)?;
+        self.address_repair.record_assignment(address.ip, lifetime);
+        Ok(())
     }
 
     fn vip_manager(&mut self) -> Result<&mut VipManager, EndpointError> {
@@ -270,7 +273,7 @@ impl Endpoints {
         results.fold(Ok(()), Result::and)
     }
 
-    fn shut_address(
+    pub(super) fn shut_address(
         &mut self,
         settings: &TicketSettings,
         address: &AddressConfig,
@@ -299,20 +302,19 @@ impl Endpoints {
                 flush();
             }
         }
+        result.and(self.delete_address(address))
+    }
+
+    pub(super) fn delete_address(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
         if let Some(refresher) = &self.address_refresher {
             refresher.cancel(address.ip);
         }
-        if let Some(name) = &address.interface
-            && let Ok(vip) = self.vip_manager()
-        {
-            let removed = match vip.find_link(name) {
-                Ok(link) => vip.delete_address(link, address.ip, prefix_length(address)),
-                Err(VipError::NoInterface(_)) => Ok(()), // the address is gone too
-                Err(error) => Err(error),
-            };
-            result = result.and(removed.map_err(EndpointError::from));
+        self.address_repair.record_removal(address.ip);
+        let (Some(name), Ok(vip)) = (&address.interface, self.vip_manager()) else { return Ok(()) };
+        match vip.find_link(name) {
+            Err(VipError::NoInterface(_)) => Ok(()), // the address is gone too
+            link => Ok(vip.delete_address(link?, address.ip, prefix_length(address))?),
         }
-        result
     }
 
     /// Only logs failures: safety does not depend on a withdrawal, because a newer term takes
@@ -331,14 +333,18 @@ impl Endpoints {
         let mut by_deadline: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
         let mut leased = Vec::new();
         for (settings, deadline) in open {
-            if settings.lease_loss_action == LeaseLossAction::Freeze {
-                continue;
-            }
+            let outlives_lease = settings.lease_loss_action == LeaseLossAction::Freeze;
             for address in &settings.addresses {
                 if is_gated(settings, address) {
                     by_deadline.entry(deadline.as_nanos()).or_default().push(address);
                 }
-                leased.push((address, *deadline));
+                leased.extend(address.interface.clone().map(|interface| AddressRefresh {
+                    ip: address.ip,
+                    prefix_len: prefix_length(address),
+                    interface,
+                    deadline: *deadline,
+                    outlives_lease,
+                }));
             }
         }
         for (deadline, addresses) in by_deadline {
@@ -346,16 +352,15 @@ impl Endpoints {
         }
         let now = super::clock::now();
         if now.since(self.addresses_refreshed_at) < SHORT_LEASE_REFRESH_INTERVAL
-            && leased.iter().all(|(_, deadline)| deadline.since(now) < SHORT_LEASE_REFRESH_INTERVAL)
+            && leased
+                .iter()
+                .all(|refresh| refresh.deadline.since(now) < SHORT_LEASE_REFRESH_INTERVAL)
         {
             return;
         }
         self.addresses_refreshed_at = now;
         let Some(refresher) = &self.address_refresher else { return };
-        refresher.submit(leased.into_iter().filter_map(|(address, deadline)| {
-            let (ip, prefix_len) = (address.ip, prefix_length(address));
-            Some(AddressRefresh { ip, prefix_len, interface: address.interface.clone()?, deadline })
-        }));
+        refresher.submit(leased.into_iter());
     }
 
     fn renew_gate(&mut self, addresses: &[&AddressConfig], deadline: Deadline) {
@@ -420,12 +425,16 @@ impl Endpoints {
         })
     }
 
-    pub(crate) fn remove_unused_routes(
-        &mut self,
-        old_routes: &[RouteConfig],
-        in_use: &[&RouteConfig],
+    /// Tells the reconciler which of the addresses that Tierce sets would answer at a standby.
+    pub(super) fn watch_ungated_addresses<'a>(
+        &self,
+        tickets: impl Iterator<Item = &'a TicketSettings>,
     ) {
-        self.route_announcers.remove_unused(old_routes, in_use);
+        let has_gate = matches!(self.gate, LazyHandle::Ready(_));
+        let addresses = tickets.flat_map(|t| t.addresses.iter().map(move |address| (t, address)));
+        let ungated =
+            addresses.filter(|(t, a)| a.interface.is_some() && !(has_gate && is_gated(t, a)));
+        self.address_repair.set_ungated_addresses(ungated.map(|(_, address)| address.ip).collect());
     }
 
     pub(crate) fn route_views(&self, settings: &TicketSettings) -> Vec<RouteView> {
@@ -452,31 +461,19 @@ pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, Endpoin
     Ok(addresses)
 }
 
-fn spawn_address_refresher() -> Result<AddressRefresher, EndpointError> {
-    let mut vip = VipManager::open()?;
-    let apply = move |AddressRefresh { ip, prefix_len, interface, deadline }| {
-        let result = vip.find_link(&interface).and_then(|link| {
-            let lifetime = deadline.since(super::clock::now());
-            if lifetime.is_zero() {
-                Ok(())
-            } else {
-                vip.add_address(link, ip, prefix_len, lifetime)
-            }
-        });
-        if let Err(reason) = result {
-            tracing::warn!(%ip, %reason, "cannot renew the address lifetime");
-        }
-    };
+fn spawn_address_refresher(target: AddressRepairTarget) -> Result<AddressRefresher, EndpointError> {
+    let mut writer = AddressWriter::open(target)?;
+    let apply = move |refresh| writer.apply(&refresh);
     AddressRefresher::spawn(apply)
         .map_err(|error| EndpointError::Unavailable(format!("cannot start a thread: {error}")))
 }
 
-fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bool {
+pub(super) fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bool {
     // A gate shuts when the lease expires, but `freeze` must keep serving after that.
     address.gate != GateMode::Off && settings.lease_loss_action != LeaseLossAction::Freeze
 }
 
-fn prefix_length(address: &AddressConfig) -> u8 {
+pub(super) fn prefix_length(address: &AddressConfig) -> u8 {
     address.prefix_len.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
 }
 

@@ -26,6 +26,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 use super::clock;
+use super::endpoint_reload::EndpointReload;
 use super::endpoints::{EndpointError, Endpoints};
 use super::guard;
 use super::last_lease::{self, LeaseDeadlineFile, startup_grace_deadline};
@@ -48,6 +49,7 @@ pub(super) struct ManagedTicket {
     pub(super) configured_settings: TicketSettings,
     /// Reloaded settings, which take effect once the ticket's resources have stopped.
     pub(super) pending_settings: Option<TicketSettings>,
+    pub(super) endpoint_reload: EndpointReload,
     pub(super) id: Option<TicketId>,
     pub(super) state_machine: TicketStateMachine,
     /// Overrides the site's lease deadline during a forced revoke.
@@ -210,8 +212,11 @@ impl RunnerTask {
         let grace =
             last_lease::extend_grace_after_clean_shutdown(&config.runtime_dir(), now, grace);
         let monitor = SiteMonitor::new(config, backend.clone());
+        let endpoints = Endpoints::new(config);
+        let mut reconciler = super::reconcile::build_reconciler(&executor, &*backend);
+        reconciler.spawn_repair_task(endpoints.address_repair.clone());
         Self {
-            reconciler: super::reconcile::build_reconciler(&executor, &*backend),
+            reconciler,
             are_reconciler_units_stale: true,
             backend,
             site_monitor: monitor,
@@ -221,7 +226,7 @@ impl RunnerTask {
             emergency_stop_config_path: options.config_path.clone(),
             guard: guard::build_guard_link(config, &timing),
             kernel_leases: KernelLeases::new(&executor.settings().process_owner_id),
-            endpoints: Endpoints::new(config),
+            endpoints,
             executor,
             mailbox,
             event_tx: events,
@@ -606,7 +611,7 @@ impl RunnerTask {
     }
 
     /// New tickets are added and probed at once. Existing tickets get their new settings after
-    /// their resources have stopped.
+    /// their resources have stopped, unless only their endpoints change.
     fn load_ticket_settings(&mut self, tickets: &[TicketConfig]) {
         let now = clock::now();
         let has_guard = self.guard.is_enabled();
@@ -633,6 +638,10 @@ impl RunnerTask {
                 self.tickets[index].pending_settings = Some(empty); // no longer configured
                 self.tickets_with_pending_effects.insert(index);
             }
+        }
+        for index in 0..self.tickets.len() {
+            self.tickets[index].endpoint_reload = EndpointReload::Due;
+            self.apply_pending_endpoints(now, index);
         }
         // Log only at trace level, because the hash would let a reader test guesses of the
         // passwords in the settings.
@@ -666,6 +675,7 @@ impl RunnerTask {
             readiness_checks: ReadinessChecks::new(&settings, now),
             action_cancel_senders: settings.components.iter().map(|_| None).collect(),
             pending_settings: None,
+            endpoint_reload: EndpointReload::Idle,
             id: None,
             pinned_deadline: None,
             is_adopting: false,
@@ -681,28 +691,18 @@ impl RunnerTask {
         self.tickets_with_pending_effects.insert(index);
     }
 
-    /// Does nothing while the ticket has running resources or actions.
+    /// Changes only the endpoints while the ticket has running resources or actions.
     pub(super) fn apply_pending_settings(&mut self, now: HolderTime, index: usize) {
         let entry = &mut self.tickets[index];
         if !entry.state_machine.is_stopped_and_idle() {
-            return;
+            return self.apply_pending_endpoints(now, index);
         }
+        entry.endpoint_reload = EndpointReload::Idle;
         let Some(mut settings) = entry.pending_settings.take() else {
             return entry.state_machine.resume_after_reconfigure(now);
         };
         entry.configured_settings = settings.clone();
-        let old_routes = std::mem::take(&mut entry.settings.routes);
-        let old_addresses = std::mem::take(&mut entry.settings.addresses);
         self.cancel_dns_update(index); // a preconnected client has the old settings
-        let others = self.tickets.iter().flat_map(|entry| &entry.settings.routes);
-        self.endpoints
-            .remove_unused_routes(&old_routes, &others.chain(&settings.routes).collect::<Vec<_>>());
-        for old in old_addresses {
-            let others = self.tickets.iter().flat_map(|entry| &entry.settings.addresses);
-            if others.chain(&settings.addresses).all(|used| used.ip != old.ip) {
-                self.endpoints.remove_from_gate(old.ip);
-            }
-        }
         let start_blocker = self.endpoints.prepare_for_ticket(&settings);
         settings.plan.start_refusal_reason =
             settings.plan.start_refusal_reason.take().or(start_blocker);
@@ -710,8 +710,13 @@ impl RunnerTask {
         entry.state_machine.replace_plan(settings.plan.clone());
         entry.readiness_checks = ReadinessChecks::new(&settings, now);
         entry.action_cancel_senders = settings.components.iter().map(|_| None).collect();
-        entry.settings = settings;
+        let old = std::mem::replace(&mut entry.settings, settings);
+        if old.routes != entry.settings.routes {
+            // A session that stays may still carry a standby route of the old settings.
+            self.endpoints.withdraw_routes(&entry.settings);
+        }
         entry.state_machine.resume_after_reconfigure(now);
+        self.release_unused_endpoints(&old);
         // Probe all resources now, because a newly configured one may be running already. The
         // standby's periodic probes would miss it if it has no monitor.
         self.step_state_machine(now, index, Input::PrepareTakeover);

@@ -29,9 +29,11 @@
 //! or timer, so a site can hold 10,000 of them.
 
 mod address_refresher;
+mod address_repair;
 mod adoption;
 mod crash_loop;
 mod effects;
+mod endpoint_reload;
 mod endpoints;
 mod event_loop;
 mod guard;
@@ -423,7 +425,7 @@ impl RunnerHandle {
     }
 
     /// Sets new ticket settings and lease times. A running ticket gets its new settings at its next
-    /// start.
+    /// start, or at once if only its addresses, routes and names change.
     pub fn reconfigure(&self, tickets: Vec<TicketConfig>, timing: Timing) {
         self.send_request(RunnerRequest::Reconfigure(tickets, timing));
     }

@@ -13,7 +13,7 @@ use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 
-use super::event_loop::{RunnerTask, TaskResult};
+use super::event_loop::{ManagedTicket, RunnerTask, TaskResult};
 use super::settings::{LeaseLossAction, ServiceComponent};
 use super::{LocalTicketStatus, RunnerEvent, RunnerView, clock, guard};
 use crate::backend::BackendError;
@@ -344,6 +344,7 @@ impl RunnerTask {
         let mut all_findings =
             self.site_monitor.findings(self.tickets.iter().map(|entry| &entry.settings));
         all_findings.extend(self.removed_resource_findings());
+        all_findings.extend(self.tickets.iter().filter_map(ManagedTicket::endpoint_reload_finding));
         self.add_uncontained_findings(&mut all_findings);
         all_findings.extend(self.reconciler.failed_repair_findings().cloned());
         all_findings

@@ -31,11 +31,14 @@ impl RunnerTask {
             }
         }
         self.reconciler.set_managed_units(units);
+        self.endpoints.watch_ungated_addresses(self.tickets.iter().map(|entry| &entry.settings));
     }
 
     pub(super) fn report_repairs(&mut self, mut repairs: Vec<Repair>) {
         for repair in &mut repairs {
-            let RepairSubject::Gate(ip) = repair.subject else { continue };
+            let (RepairSubject::Gate(ip) | RepairSubject::Address(ip)) = repair.subject else {
+                continue;
+            };
             let settings = self.tickets.iter().map(|entry| &entry.settings);
             let owners = settings.filter(|s| s.addresses.iter().any(|a| a.ip == ip));
             repair.tickets.extend(owners.map(|setting| setting.name.clone()));

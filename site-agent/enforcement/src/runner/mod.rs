@@ -339,6 +339,16 @@ impl TicketStateMachine {
         self.plan = plan;
     }
 
+    /// Adapts the plan to a reload that has added endpoints to the running ticket. The next input
+    /// opens them, and arms the guard if `requires_guard`.
+    pub fn add_endpoints(&mut self, requires_guard: bool) {
+        if !std::mem::replace(&mut self.plan.has_endpoints, true) {
+            // The caller may have opened them already, so a stop must close them.
+            self.endpoint_state = EndpointState::Unknown;
+        }
+        self.plan.requires_guard |= requires_guard;
+    }
+
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }

@@ -50,6 +50,7 @@ pub struct Repair {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RepairSubject {
     Gate(std::net::IpAddr),
+    Address(std::net::IpAddr),
     /// Holds the unit name.
     DropIn(String),
     /// Holds the resource id, and the part of its containment that was restored.
@@ -60,6 +61,7 @@ impl fmt::Display for Repair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.subject {
             RepairSubject::Gate(address) => write!(f, "the gate of {address}"),
+            RepairSubject::Address(address) => write!(f, "the service address {address}"),
             RepairSubject::DropIn(unit) => write!(f, "the drop-in of {unit}"),
             RepairSubject::Cgroup(resource, part) => write!(f, "the {part} of {resource}"),
         }?;

@@ -1,0 +1,155 @@
+//! Restores the service addresses that somebody removes or changes, and reports that to the
+//! reconciler.
+//!
+//! Only a lease renewal restores an address. So a repair cannot outlast the lease, and the
+//! `AddressRefresher` orders it with a stop like any other refresh.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tierce_api::finding::Finding;
+use tierce_gate::vip::{AssignedAddress, VipError, VipManager, permanent_addresses};
+use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
+use tierce_remedy::remedy;
+use tierce_ticket::time::HolderTime;
+
+use super::address_refresher::AddressRefresh;
+use super::clock;
+
+/// The address lifetime under loss policy `freeze`, where the address must outlive the lease.
+pub(super) const INFINITE_ADDRESS_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
+/// The kernel rounds a shorter lifetime up to this.
+const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Default)]
+struct HeldAddress {
+    checked_at: HolderTime,
+    /// After this time, a missing address has expired with its lease, which is no drift.
+    expires_at: HolderTime,
+    error: Option<String>,
+}
+
+#[derive(Default)]
+struct AddressRecords {
+    held: BTreeMap<IpAddr, HeldAddress>,
+    /// The addresses that Tierce sets, and that no gate would silence at a standby.
+    ungated: BTreeSet<IpAddr>,
+    restored: Vec<IpAddr>,
+}
+
+/// The runner and the refresher's thread record in it what they have set.
+#[derive(Clone, Default)]
+pub(super) struct AddressRepairTarget(Arc<Mutex<AddressRecords>>);
+
+impl AddressRepairTarget {
+    fn records(&self) -> MutexGuard<'_, AddressRecords> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn record_assignment(&self, ip: IpAddr, lifetime: Duration) {
+        let checked_at = clock::now();
+        let expires_at = checked_at + lifetime.max(MIN_ADDRESS_LIFETIME);
+        self.records().held.insert(ip, HeldAddress { checked_at, expires_at, error: None });
+    }
+
+    pub(super) fn record_removal(&self, ip: IpAddr) {
+        self.records().held.remove(&ip);
+    }
+
+    pub(super) fn set_ungated_addresses(&self, ungated: BTreeSet<IpAddr>) {
+        self.records().ungated = ungated;
+    }
+}
+
+impl RepairTarget for AddressRepairTarget {
+    const KIND: &'static str = "address";
+
+    async fn reconcile(&mut self) -> ReconcileReport {
+        let mut report = ReconcileReport::default();
+        let released: BTreeSet<IpAddr> = {
+            let records = &mut *self.records();
+            let repair = |ip| Repair { subject: RepairSubject::Address(ip), tickets: Vec::new() };
+            report.repairs.extend(records.restored.drain(..).map(repair));
+            report.unrepaired_faults.extend(records.held.iter().filter_map(|(ip, held)| {
+                let text =
+                    format!("the service address {ip} cannot be set: {}", held.error.as_ref()?);
+                Some(Finding::site_fault(text, remedy!("ip address show")))
+            }));
+            records.ungated.iter().filter(|ip| !records.held.contains_key(ip)).copied().collect()
+        };
+        // Such an address is left in place, because the machine's own network may depend on it.
+        if !released.is_empty()
+            && let Ok(Ok(permanent)) = tokio::task::spawn_blocking(permanent_addresses).await
+        {
+            report.unrepaired_faults.extend(permanent.intersection(&released).map(|ip| {
+                Finding::site_fault(
+                    format!("the service address {ip} answers without its ticket: it has no gate"),
+                    remedy!(
+                        "delete it from its interface, which this shows: ip address show to {ip}"
+                    ),
+                )
+            }));
+        }
+        report
+    }
+}
+
+/// Carries out the refreshes on the refresher's thread.
+pub(super) struct AddressWriter {
+    vip: VipManager,
+    target: AddressRepairTarget,
+    /// One listing serves all addresses of a renewal.
+    assigned: Vec<AssignedAddress>,
+    listed_at: HolderTime,
+}
+
+impl AddressWriter {
+    pub(super) fn open(target: AddressRepairTarget) -> Result<Self, VipError> {
+        let vip = VipManager::open()?;
+        Ok(Self { vip, target, assigned: Vec::new(), listed_at: HolderTime::default() })
+    }
+
+    pub(super) fn apply(&mut self, refresh: &AddressRefresh) {
+        if let Err(error) = self.refresh_or_restore(refresh) {
+            let mut records = self.target.records();
+            let held = records.held.entry(refresh.ip).or_default();
+            (held.checked_at, held.error) = (clock::now(), Some(error.to_string()));
+        }
+    }
+
+    fn refresh_or_restore(&mut self, refresh: &AddressRefresh) -> Result<(), VipError> {
+        let AddressRefresh { ip, prefix_len, .. } = *refresh;
+        let link = self.vip.find_link(&refresh.interface)?;
+        let previous = self.target.records().held.get(&ip).cloned();
+        if previous.as_ref().is_none_or(|held| self.listed_at <= held.checked_at) {
+            self.listed_at = clock::now();
+            self.assigned = self.vip.list_addresses()?;
+        }
+        let now = clock::now();
+        if now >= refresh.deadline {
+            return Ok(());
+        }
+        let mut copies = self.assigned.iter().filter(|a| a.ip == ip && a.is_on(link));
+        let is_intact = copies.clone().any(|a| a.prefix_len == prefix_len && !a.is_permanent);
+        // An interface has an IPv6 address only once, and its prefix length cannot be replaced.
+        if let Some(other) = copies.find(|a| ip.is_ipv6() && a.prefix_len != prefix_len) {
+            self.vip.delete_address(link, ip, other.prefix_len)?;
+        }
+        let lifetime = if refresh.outlives_lease {
+            INFINITE_ADDRESS_LIFETIME
+        } else {
+            refresh.deadline.since(now)
+        };
+        self.vip.add_address(link, ip, prefix_len, lifetime)?;
+        self.target.record_assignment(ip, lifetime);
+        if !is_intact && previous.is_some_and(|held| now < held.expires_at || held.error.is_some())
+        {
+            self.target.records().restored.push(ip);
+            // Without the announcement, neighbours find the address when their entry expires.
+            let _ = self.vip.announce_to_neighbours(link, ip);
+        }
+        Ok(())
+    }
+}

@@ -170,6 +170,14 @@ impl AgentCall {
         }
     }
 
+    pub(crate) fn parameters(&self) -> &BTreeMap<String, String> {
+        &self.parameters
+    }
+
+    pub(crate) fn with_parameters(&self, parameters: BTreeMap<String, String>) -> Self {
+        Self { parameters, ..self.clone() }
+    }
+
     /// Lists only the parameters that the environment sets, including unknown ones.
     pub(crate) fn parameter_names(&self) -> impl Iterator<Item = &str> {
         self.parameters.keys().map(String::as_str)
@@ -204,6 +212,24 @@ impl AgentCall {
             )));
         }
         items.into_iter().map(|item| Self::parse_value(name, item, expected)).collect()
+    }
+
+    /// Returns a value for each of the `count` items in the list `of`. A single value applies to
+    /// all.
+    pub(crate) fn parallel_list_param<T: FromStr + Clone>(
+        &self,
+        name: &str,
+        expected: &str,
+        (of, count): (&str, usize),
+    ) -> Result<Vec<Option<T>>> {
+        let values: Vec<T> = self.list_param(name, expected)?;
+        match values.len() {
+            0 | 1 => Ok(vec![values.first().cloned(); count]),
+            length if length == count => Ok(values.into_iter().map(Some).collect()),
+            _ => Err(ActionError::not_configured(format!(
+                "{name} needs one value, or one for each value of {of}; nothing was done"
+            ))),
+        }
     }
 
     /// Accepts the spellings that other OCF agents accept, in any letter case. An unset parameter

@@ -4,9 +4,11 @@ use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::str::FromStr;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use tierce_sys::fs::AtomicWrite;
 use tokio::time::{Instant, sleep};
 
 use crate::call::{ActionError, OcfCode, Result};
@@ -16,6 +18,23 @@ use crate::limits::{MAX_KEY_FILE_BYTES, STATE_POLL_INTERVAL};
 pub(crate) fn write_state_file(path: &Path, text: &str) -> Result<()> {
     create_parent_dir(path)?;
     std::fs::write(path, text).map_err(|error| io_failure(path, &error))
+}
+
+/// Records what a resource has set, one item per line. After a reload, the parameters no longer
+/// name the old items.
+pub(crate) fn write_record(path: &Path, items: &[impl ToString]) -> Result<()> {
+    create_parent_dir(path)?;
+    let text: String = items.iter().map(|item| item.to_string() + "\n").collect();
+    AtomicWrite::volatile().write(path, text).map_err(|error| io_failure(path, &error))
+}
+
+/// Returns the items of `write_record`, or none if the file does not exist.
+pub(crate) fn read_record<T: FromStr>(path: &Path) -> Result<Vec<T>> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(text.lines().filter_map(|line| line.parse().ok()).collect()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(io_failure(path, &error)),
+    }
 }
 
 pub(crate) fn remove_if_exists(path: &Path) -> Result<()> {

@@ -103,6 +103,96 @@ fn invalid_parameters_fail_start_with_reason_but_not_stop() {
     node.call_agent("gate", "dance", &[ip]).assert_exit_reason(3, &["dance"]);
 }
 
+#[test]
+fn reload_changes_address_lists_and_stop_removes_what_was_set() {
+    let Some(node) = TestNode::new("lists", &["/usr/sbin/nft", "/usr/bin/ping"]) else { return };
+    let client = attach_client_namespace(&node);
+    let call_both = |action, ips, extra: &[_]| {
+        for agent in ["gate", "vip"] {
+            let nic = (agent == "vip").then_some(("nic", "site0"));
+            let parameters = [&[("ip", ips)], nic.as_slice(), extra].concat();
+            node.call_agent(agent, action, &parameters).assert_exit_code(OCF_SUCCESS);
+        }
+    };
+    let list = |command| node.run_shell(command).assert_exit_code(OCF_SUCCESS);
+    let is_set = |ip: &str| list("ip -o address show").contains(&format!(" {ip}/"));
+    let is_open = |ip: &str| list("nft list table inet tierce").matches(ip).count() > 1;
+    let (old, new) = ("192.0.2.11 2001:db8::10", "192.0.2.10 2001:db8::10");
+
+    call_both("start", old, &[]);
+    assert!(old.split(' ').all(|ip| is_set(ip) && is_open(ip)) && !can_ping_service(&client));
+    call_both("reload-agent", new, &[]);
+    assert!(can_ping_service(&client) && is_set("2001:db8::10") && is_open("2001:db8::10"));
+    assert!(!is_set("192.0.2.11") && !is_open("192.0.2.11"));
+    // The manager replaces its recurring monitor only after the reload.
+    call_both("monitor", old, &[MONITOR_INTERVAL_PARAM]);
+    list("ip address delete 2001:db8::10/128 dev site0");
+    node.call_agent("vip", "monitor", &[("ip", new), MONITOR_INTERVAL_PARAM])
+        .assert_exit_reason(OCF_ERR_GENERIC, &["2001:db8::10 is missing"]);
+
+    // After a failed reload, the stop gets parameters that do not name what runs.
+    for ips in ["192.0.2.12", "192.0.2.300"] {
+        call_both("start", new, &[]);
+        call_both("stop", ips, &[]);
+        assert!(new.split(' ').all(|ip| !is_set(ip) && !is_open(ip)), "{ips}");
+    }
+}
+
+#[test]
+fn bgp_reload_adds_router_and_prefix_and_keeps_session() {
+    let Some(node) = TestNode::new("reload", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else {
+        return;
+    };
+    let second = BGP_ROUTER_CONFIG[BGP_ROUTER_CONFIG.find("protocol bgp").unwrap()..]
+        .replace("site", "second")
+        .replace("127.0.0.2", "127.0.0.3")
+        .replace("1790", "1791");
+    let config = node.write_file("bird.conf", &format!("{BGP_ROUTER_CONFIG}{second}"));
+    let socket = node.temp_file_path("bird.ctl").display().to_string();
+    let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    let routes = |session: &str| {
+        node.run_shell(&format!("birdc -s {socket} show route protocol {session} all"))
+            .stdout_or_stderr
+    };
+    let connection = || node.run_shell("ss -Htn dport = :1790 | cut -d: -f2").stdout_or_stderr;
+    let bgp = |action: &str, extra: &[_]| {
+        let common =
+            [("peer_as", "65000"), ("local_as", "65001"), ("router_id", "10.0.0.1"), ("term", "7")];
+        node.call_agent("bgp", action, &[&common[..], extra].concat())
+    };
+    let one_router = [("peer", "127.0.0.1:1790"), ("source", "127.0.0.2")];
+    bgp("start", &[&one_router[..], &[("prefix", "192.0.2.10/32 192.0.2.11/32")]].concat())
+        .assert_exit_code(OCF_SUCCESS);
+    wait_for("the first routes", WAIT_TIMEOUT, || routes("site").contains("192.0.2.11/32"));
+    let first_connection = connection();
+    assert!(!first_connection.is_empty());
+
+    let changed = [
+        ("prefix", "192.0.2.10/32 192.0.2.12/32"),
+        ("peer", "127.0.0.1:1790 127.0.0.1:1791"),
+        ("source", "127.0.0.2 127.0.0.3"),
+        ("communities", "65001:7:9"),
+        ("min_peers", "2"),
+    ];
+    bgp("reload-agent", &changed).assert_exit_code(OCF_SUCCESS);
+    for (session, next_hop) in [("site", "next_hop: 127.0.0.2"), ("second", "next_hop: 127.0.0.3")]
+    {
+        wait_for("the new routes", WAIT_TIMEOUT, || {
+            let routes = routes(session);
+            [next_hop, "(65001, 7, 9)", "med: 4294967288"]
+                .iter()
+                .all(|a| routes.matches(a).count() == 2)
+                && !routes.contains("192.0.2.11/32")
+        });
+    }
+    assert_eq!(connection(), first_connection);
+
+    let mistake = [("prefix", "192.0.2.300/32")];
+    bgp("reload-agent", &mistake).assert_exit_code(OCF_ERR_CONFIGURED);
+    bgp("stop", &mistake).assert_exit_code(OCF_SUCCESS);
+    wait_for("the withdrawal", WAIT_TIMEOUT, || !routes("site").contains("BGP.med"));
+}
+
 /// Sends SIGKILL to the `bgp` keeper, and waits until it has exited.
 fn kill_bgp_keeper(node: &TestNode) {
     let kill = "kill -9 $pid; while kill -0 $pid 2>/dev/null; do sleep 0.01; done";

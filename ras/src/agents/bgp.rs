@@ -1,12 +1,11 @@
 //! `ocf:tierce:bgp`: announces the service's route by BGP. Routers prefer the newest grant.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::str::FromStr;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BgpTerm, GracefulRestartPolicy, IpNet, MedBase, SpeakerConfig, TcpAuth,
-    TcpAuthKey,
+    Asn, BfdConfig, BgpTerm, Community, GracefulRestartPolicy, IpNet, MedBase, PeerAddress,
+    SpeakerConfig, TcpAuth, TcpAuthKey,
 };
 use tierce_routing::{
     AnnounceError, Backend, DaemonConfig, DiagnosticSubject, PreflightGrade, preflight,
@@ -50,7 +49,8 @@ would prevent that, so sessions with routers that offer it are refused.",
             "Prefixes to announce",
             "For example 192.0.2.10/32 2001:db8::10/128, separated by spaces.",
         )
-        .required(),
+        .required()
+        .reloadable(),
         ParameterSpec::new(
             "backend",
             "BGP implementation",
@@ -63,37 +63,45 @@ would prevent that, so sessions with routers that offer it are refused.",
         ParameterSpec::new(
             "peer",
             "Routers",
-            "Addresses of one to eight routers, with a port if it is not 179.",
-        ),
-        ParameterSpec::new("peer_as", "AS number of the routers", "The same for all routers.")
-            .with_integer_type(),
+            "Addresses of one to eight routers, with a port if it is not 179. A link-local address \
+             names its interface: fe80::1%eth0. A reload keeps the sessions that do not change.",
+        )
+        .reloadable(),
+        ParameterSpec::new("peer_as", "AS number of the routers", "One for all, or one for each.")
+            .reloadable(),
         ParameterSpec::new(
             "local_as",
             "AS number of this site",
             "Must match the routers' remote AS.",
         )
-        .with_integer_type(),
+        .with_integer_type()
+        .reloadable(),
         ParameterSpec::new(
             "next_hop",
             "Where the routers send the traffic",
-            "This node's address towards the routers, one for each family that is announced.",
-        ),
+            "At most one address for each family. Without it, the local address of each session, \
+             which then carries only the prefixes of its own family.",
+        )
+        .reloadable(),
         ParameterSpec::new(
             "router_id",
             "BGP identifier",
             "An IPv4 address that no other speaker uses. Without it, the IPv4 next_hop.",
-        ),
+        )
+        .reloadable(),
         ParameterSpec::new(
             "source",
             "Source address",
-            "Needed if a router expects a specific one.",
-        ),
+            "Needed if a router expects a specific one. Give one for all routers, or one for each.",
+        )
+        .reloadable(),
         ParameterSpec::new(
             "hold_time",
             "Hold time",
             "A router drops the route of a silent node after this time; at least 3s.",
         )
-        .with_default("9s"),
+        .with_default("9s")
+        .reloadable(),
         ParameterSpec::new(
             "base_term",
             "Term with the worst metric",
@@ -105,8 +113,10 @@ would prevent that, so sessions with routers that offer it are refused.",
         ParameterSpec::new(
             "communities",
             "Communities of the route",
-            "For example 65001:7 65001:80, separated by spaces.",
-        ),
+            "For example 65001:7 65001:80, separated by spaces. Large ones, such as 65001:7:9, \
+             need backend=native.",
+        )
+        .reloadable(),
         ParameterSpec::new(
             "prepend",
             "AS path prepending",
@@ -114,7 +124,8 @@ would prevent that, so sessions with routers that offer it are refused.",
              path.",
         )
         .with_integer_type()
-        .with_default("0"),
+        .with_default("0")
+        .reloadable(),
         ParameterSpec::new(
             "bfd",
             "Bidirectional forwarding detection",
@@ -122,12 +133,14 @@ would prevent that, so sessions with routers that offer it are refused.",
              They must have BFD configured for this neighbour.",
         )
         .with_boolean_type()
-        .with_default("no"),
+        .with_default("no")
+        .reloadable(),
         ParameterSpec::new(
             "md5_keyfile",
             "File with the key for TCP MD5",
             "The key is its first line. The file must be the same on all nodes, with mode 600.",
-        ),
+        )
+        .reloadable(),
         ParameterSpec::new(
             "min_peers",
             "Routers that must have the route",
@@ -165,29 +178,6 @@ pub(crate) struct BgpAgent {
     route_resource: RouteResource,
 }
 
-/// The port defaults to 179.
-struct PeerAddress(SocketAddr);
-
-impl FromStr for PeerAddress {
-    type Err = std::net::AddrParseError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse().or_else(|_| text.parse().map(|ip: IpAddr| SocketAddr::new(ip, 179))).map(Self)
-    }
-}
-
-/// Parsed from the usual notation, such as `65001:7`.
-struct Community(u32);
-
-impl FromStr for Community {
-    type Err = std::num::ParseIntError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (high, low) = text.split_once(':').unwrap_or(("", text));
-        Ok(Self(u32::from(high.parse::<u16>()?) << 16 | u32::from(low.parse::<u16>()?)))
-    }
-}
-
 impl ResourceAgent for BgpAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
@@ -202,9 +192,9 @@ impl ResourceAgent for BgpAgent {
                 protocol: RoutingProtocol::Bgp,
                 base_term: call.required_param("base_term", NUMBER_FORMAT_HINT)?,
                 next_hops: call.list_param("next_hop", ADDRESS_FORMAT_HINT)?,
-                bgp_communities: parse_communities(call)?,
+                bgp_communities: parse_standard_communities(call)?,
             }),
-            None => Backend::Bgp(parse_speaker_configs(call)?),
+            None => Backend::Bgp(parse_speaker_configs(call, &prefixes)?),
         };
         let min_peers = call.required_param("min_peers", "a number of routers")?;
         Ok(Self { route_resource: RouteResource::new(call, backend, prefixes, min_peers)? })
@@ -243,6 +233,10 @@ impl ResourceAgent for BgpAgent {
         Ok(())
     }
 
+    async fn stop_recorded(call: &AgentCall) -> Result<()> {
+        KeeperClient::for_current_resource(call).stop().await
+    }
+
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         self.route_resource.monitor(call).await
     }
@@ -268,9 +262,7 @@ impl ResourceAgent for BgpAgent {
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
-        KeeperClient::for_current_resource(call)
-            .renew_lease(self.route_resource.keeper_settings.lease_duration)
-            .await
+        KeeperClient::for_current_resource(call).reload(self.route_resource.keeper_settings).await
     }
 
     async fn promote(&self, call: &AgentCall) -> Result<()> {
@@ -300,6 +292,12 @@ impl ResourceAgent for BgpAgent {
     }
 }
 
+/// Returns the backend with its key, and the prefixes.
+pub(crate) fn load_routes(call: &AgentCall) -> Result<(Backend, Vec<IpNet>)> {
+    let RouteResource { backend, prefixes, .. } = BgpAgent::from_parameters(call)?.route_resource;
+    Ok((backend_with_auth_key(&backend, call)?, prefixes))
+}
+
 /// Adds the TCP MD5 key from `md5_keyfile` to each built-in speaker. Returns `backend` unchanged if
 /// it is a routing daemon, or if that parameter is unset.
 fn backend_with_auth_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
@@ -314,55 +312,63 @@ fn backend_with_auth_key(backend: &Backend, call: &AgentCall) -> Result<Backend>
     Ok(Backend::Bgp(configs.iter().map(sign).collect()))
 }
 
-fn parse_speaker_configs(call: &AgentCall) -> Result<Vec<SpeakerConfig>> {
+fn parse_speaker_configs(call: &AgentCall, prefixes: &[IpNet]) -> Result<Vec<SpeakerConfig>> {
+    const ASN_FORMAT_HINT: &str = "an AS number";
     let peers: Vec<PeerAddress> = call.list_param("peer", "an address such as 198.51.100.254")?;
-    let Some(first) = peers.first() else { return Err(call.missing_param_error("peer")) };
+    if peers.is_empty() {
+        return Err(call.missing_param_error("peer"));
+    }
     if peers.len() > MAX_BGP_PEERS {
         return Err(ActionError::not_configured(format!(
             "more than {MAX_BGP_PEERS} routers; shorten peer"
         )));
     }
-    let common = parse_speaker_config_template(call, first.0)?;
-    let config_for_peer = |peer: PeerAddress| SpeakerConfig {
-        peer: peer.0,
-        bfd: common.bfd.as_ref().map(|_| BfdConfig::new(peer.0.ip())),
-        ..common.clone()
-    };
-    Ok(peers.into_iter().map(config_for_peer).collect())
-}
-
-fn parse_communities(call: &AgentCall) -> Result<Vec<u32>> {
-    let parsed: Vec<Community> = call.list_param("communities", "a community such as 65001:7")?;
-    Ok(parsed.into_iter().map(|community| community.0).collect())
-}
-
-/// Parses the speaker settings that all peers share. The caller copies the result for each peer,
-/// and replaces the peer's address.
-fn parse_speaker_config_template(call: &AgentCall, peer: SocketAddr) -> Result<SpeakerConfig> {
-    const ASN_FORMAT_HINT: &str = "an AS number";
     let hops: Vec<IpAddr> = call.list_param("next_hop", ADDRESS_FORMAT_HINT)?;
-    let v4: Option<Ipv4Addr> = hops.iter().find_map(|hop| match hop {
+    let ipv4_hop: Option<Ipv4Addr> = hops.iter().find_map(|hop| match hop {
         IpAddr::V4(hop) => Some(*hop),
         IpAddr::V6(_) => None,
     });
-    let v6: Option<Ipv6Addr> = hops.iter().find_map(|hop| match hop {
-        IpAddr::V6(hop) => Some(*hop),
-        IpAddr::V4(_) => None,
-    });
-    let id = call.optional_param("router_id", "an IPv4 address")?.or(v4);
+    let id = call.optional_param("router_id", "an IPv4 address")?.or(ipv4_hop);
     let id = id.ok_or_else(|| call.missing_param_error("router_id"))?;
-    let (peer_as, local_as) = (
-        call.required_param("peer_as", ASN_FORMAT_HINT)?,
-        call.required_param("local_as", ASN_FORMAT_HINT)?,
-    );
-    let mut config = SpeakerConfig::new(peer, Asn(peer_as), Asn(local_as), id);
-    (config.next_hop_v4, config.next_hop_v6) = (v4, v6);
-    config.local_addr = call.optional_param("source", ADDRESS_FORMAT_HINT)?;
-    config.hold_time = call.duration_param("hold_time")?.unwrap_or(config.hold_time);
-    config.med_base = MedBase(BgpTerm(call.required_param("base_term", NUMBER_FORMAT_HINT)?));
-    config.communities = parse_communities(call)?;
-    config.as_prepend_count = call.required_param("prepend", "a small number")?;
-    config.bfd = call.bool_param("bfd")?.then(|| BfdConfig::new(peer.ip()));
-    config.graceful_restart_policy = GracefulRestartPolicy::Refuse;
-    Ok(config)
+    let local_as = Asn(call.required_param("local_as", ASN_FORMAT_HINT)?);
+    let peer_asns = call.parallel_list_param("peer_as", ASN_FORMAT_HINT, ("peer", peers.len()))?;
+    let sources = call.parallel_list_param("source", ADDRESS_FORMAT_HINT, ("peer", peers.len()))?;
+    let mut configs = Vec::new();
+    for ((peer, peer_as), source) in peers.into_iter().zip(peer_asns).zip(sources) {
+        let peer_as = Asn(peer_as.ok_or_else(|| call.missing_param_error("peer_as"))?);
+        let mut config = SpeakerConfig::new(peer.socket, peer_as, local_as, id);
+        (config.peer_interface, config.local_addr) = (peer.interface, source);
+        config.hold_time = call.duration_param("hold_time")?.unwrap_or(config.hold_time);
+        config.med_base = MedBase(BgpTerm(call.required_param("base_term", NUMBER_FORMAT_HINT)?));
+        for community in parse_communities(call)? {
+            config.add_community(community);
+        }
+        config.as_prepend_count = call.required_param("prepend", "a small number")?;
+        config.bfd = call.bool_param("bfd")?.then(|| BfdConfig::new(peer.socket.ip()));
+        config.graceful_restart_policy = GracefulRestartPolicy::Refuse;
+        configs.push(config);
+    }
+    tierce_bgp::assign_common_next_hops(&mut configs, &hops);
+    if let Some(idle) = configs.iter().find(|c| !prefixes.iter().any(|p| c.carries(*p))) {
+        return Err(ActionError::not_configured(format!(
+            "the session with {} has no next hop in the family of any prefix; nothing was done; \
+             set next_hop, or use BIRD or FRR as the backend",
+            idle.peer_address()
+        )));
+    }
+    Ok(configs)
+}
+
+fn parse_communities(call: &AgentCall) -> Result<Vec<Community>> {
+    call.list_param("communities", "a community such as 65001:7")
+}
+
+fn parse_standard_communities(call: &AgentCall) -> Result<Vec<u32>> {
+    let to_standard = |community| match community {
+        Community::Standard(value) => Ok(value),
+        Community::Large(..) => Err(ActionError::not_configured(
+            "large communities need backend=native; nothing was done; set them in the daemon",
+        )),
+    };
+    parse_communities(call)?.into_iter().map(to_standard).collect()
 }

@@ -1,6 +1,7 @@
 //! `ocf:tierce:gate`: lets traffic of the service's addresses pass only while the resource runs.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_gate::{
@@ -35,9 +36,11 @@ machine resumes with the rest of its lease intact, so fencing has to cover that 
         ParameterSpec::new(
             "ip",
             "Service addresses",
-            "IPv4 and IPv6 addresses of the service, separated by spaces.",
+            "IPv4 and IPv6 addresses of the service, separated by spaces. A reload opens the added \
+             ones and shuts the removed ones.",
         )
-        .required(),
+        .required()
+        .reloadable(),
         ParameterSpec::new(
             "reject",
             "Reject packets instead of dropping them",
@@ -46,7 +49,8 @@ machine resumes with the rest of its lease intact, so fencing has to cover that 
              a stale route ends its connection then.",
         )
         .with_boolean_type()
-        .with_default("false"),
+        .with_default("false")
+        .reloadable(),
         LEASE_PARAMETER,
         TICKET_PARAMETER,
     ],
@@ -90,6 +94,7 @@ impl ResourceAgent for GateAgent {
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
+        files::write_record(&record_path(call), &self.addresses)?;
         self.with_gate(call, |gate| self.open_addresses(gate)).await?;
         Ok(Health::Running)
     }
@@ -100,14 +105,83 @@ impl ResourceAgent for GateAgent {
             self.addresses.iter().try_for_each(|address| flush_conntrack(*address).map(drop))
         });
         match shut.await {
-            // The stop succeeds if the kernel does not support the gate, because then no gate can
-            // be open.
-            Err(ActionError { code: OcfCode::NotInstalled, .. }) => Ok(()),
-            other => other,
+            Ok(()) | Err(ActionError { code: OcfCode::NotInstalled, .. }) => {}
+            Err(error) => return Err(error),
         }
+        self.shut_removed_addresses(call).await?;
+        files::remove_if_exists(&record_path(call))
+    }
+
+    async fn stop_recorded(call: &AgentCall) -> Result<()> {
+        shut_addresses(call, &files::read_record(&record_path(call))?).await?;
+        files::remove_if_exists(&record_path(call))
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
+        // A recurring monitor may still have the parameters from before a reload.
+        let addresses = files::read_record(&record_path(call))?;
+        if call.monitor_interval.is_none() || addresses.is_empty() {
+            return self.check_addresses(call).await;
+        }
+        Self { addresses, ..*self }.check_addresses(call).await
+    }
+
+    async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
+        Gate::read_status().map(drop).map_err(ActionError::from)
+    }
+
+    async fn reload(&self, call: &AgentCall) -> Result<()> {
+        self.shut_removed_addresses(call).await?;
+        self.start(call).await.map(drop)
+    }
+}
+
+fn record_path(call: &AgentCall) -> PathBuf {
+    call.state_file_path("addresses")
+}
+
+/// Keeps the addresses' policy. Succeeds if the kernel does not support the gate, because then no
+/// gate can be open.
+async fn shut_addresses(call: &AgentCall, addresses: &[IpAddr]) -> Result<()> {
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let shut = with_locked_gate(call, |gate| {
+        for address in addresses {
+            gate.guard_address(*address)?;
+            gate.shut(*address)?;
+        }
+        addresses.iter().try_for_each(|address| flush_conntrack(*address).map(drop))
+    });
+    match shut.await {
+        Err(ActionError { code: OcfCode::NotInstalled, .. }) => Ok(()),
+        other => other,
+    }
+}
+
+/// Holds a file lock throughout, because these steps must not interleave with those of another
+/// agent.
+async fn with_locked_gate(
+    call: &AgentCall,
+    work: impl FnOnce(&mut Gate) -> Result<(), GateError>,
+) -> Result<()> {
+    let path = call.state_dir.join("tierce-gate.lock");
+    let lock = files::wait_for_lock(&path, call.deadline).await?;
+    let busy =
+        || ActionError::generic("another process holds the gate lock; nothing was done; retry");
+    let _lock = lock.ok_or_else(busy)?;
+    let mut gate = Gate::install_with_intents(IntentStore::new(&call.state_dir))?;
+    work(&mut gate).map_err(ActionError::from)
+}
+
+impl GateAgent {
+    async fn shut_removed_addresses(&self, call: &AgentCall) -> Result<()> {
+        let mut removed: Vec<IpAddr> = files::read_record(&record_path(call))?;
+        removed.retain(|address| !self.addresses.contains(address));
+        shut_addresses(call, &removed).await
+    }
+
+    async fn check_addresses(&self, call: &AgentCall) -> Result<Health> {
         // Restore gate rules that a firewall reload has removed, so that the service need not
         // restart. Only recurring monitors do this, because a probe must not change anything.
         if call.monitor_interval.is_some() {
@@ -153,16 +227,6 @@ impl ResourceAgent for GateAgent {
         Ok(Health::Running)
     }
 
-    async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
-        Gate::read_status().map(drop).map_err(ActionError::from)
-    }
-
-    async fn reload(&self, call: &AgentCall) -> Result<()> {
-        self.with_gate(call, |gate| self.open_addresses(gate)).await
-    }
-}
-
-impl GateAgent {
     fn open_addresses(&self, gate: &mut Gate) -> Result<(), GateError> {
         match self.lease_duration {
             Some(lease) => gate.renew_many(&self.addresses, Deadline::after(lease)),
@@ -170,24 +234,20 @@ impl GateAgent {
         }
     }
 
-    /// Installs the gate and puts all addresses behind it before it calls `work`. Holds a file lock
-    /// throughout, because these steps must not interleave with those of another agent.
+    /// Installs the gate and puts all addresses behind it before it calls `work`.
     async fn with_gate(
         &self,
         call: &AgentCall,
         work: impl FnOnce(&mut Gate) -> Result<(), GateError>,
     ) -> Result<()> {
-        let path = call.state_dir.join("tierce-gate.lock");
-        let lock = files::wait_for_lock(&path, call.deadline).await?;
-        let busy =
-            || ActionError::generic("another process holds the gate lock; nothing was done; retry");
-        let _lock = lock.ok_or_else(busy)?;
-        let mut gate = Gate::install_with_intents(IntentStore::new(&call.state_dir))?;
-        for address in &self.addresses {
-            gate.guard_address(*address)?;
-            gate.set_shut_policy(*address, self.shut_policy)?;
-        }
-        work(&mut gate).map_err(ActionError::from)
+        let guard_and_work = |gate: &mut Gate| {
+            for address in &self.addresses {
+                gate.guard_address(*address)?;
+                gate.set_shut_policy(*address, self.shut_policy)?;
+            }
+            work(gate)
+        };
+        with_locked_gate(call, guard_and_work).await
     }
 
     fn print_remaining_open_times(&self) -> Result<()> {

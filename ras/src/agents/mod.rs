@@ -27,6 +27,12 @@ pub(crate) trait ResourceAgent: Sized {
     async fn stop(&self, call: &AgentCall) -> Result<()>;
     async fn monitor(&self, call: &AgentCall) -> Result<Health>;
 
+    /// Stops what has been started with other parameters than those of `call`, which may be
+    /// invalid. An agent needs this if a reload can change what it sets.
+    async fn stop_recorded(_: &AgentCall) -> Result<()> {
+        Ok(())
+    }
+
     /// Checks that this node can run the resource. `validate-all` calls it above check level 0.
     async fn check_prerequisites(&self, call: &AgentCall) -> Result<()>;
 
@@ -69,6 +75,7 @@ pub(crate) async fn dispatch_action<A: ResourceAgent>(
         Err(error) if action == Action::Stop => {
             // A start refuses these parameters too, so nothing can be running with them. A failed
             // stop would get the node fenced, which is too much for a typing error.
+            A::stop_recorded(call).await?;
             eprintln!("nothing can have been started with these parameters: {error}");
             return Ok(Health::Stopped);
         }

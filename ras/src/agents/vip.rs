@@ -1,6 +1,8 @@
 //! `ocf:tierce:vip`: adds the service's address to an interface, and tells the neighbours.
 
+use std::fmt;
 use std::net::IpAddr;
+use std::str::FromStr;
 use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
@@ -11,13 +13,13 @@ use tokio::time::{Instant, sleep_until};
 
 use super::ResourceAgent;
 use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
-use crate::lease;
 use crate::metadata::{
     AgentMetadata, LEASE_PARAMETER, ParameterSpec, TICKET_PARAMETER, action_spec, monitor_spec,
 };
 use crate::process::{
     CAP_NET_RAW, detach_from_parent_session, has_capability, spawn_background_action,
 };
+use crate::{files, lease};
 
 /// The lifetime of an address that stays until it is removed.
 const INFINITE_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
@@ -26,7 +28,7 @@ pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "vip",
     short_description: "Service address that expires automatically",
     long_description: "\
-Sets an IPv4 or IPv6 address on an interface and tells the neighbours, four times within two \
+Sets IPv4 and IPv6 addresses on interfaces and tells the neighbours, four times within two \
 seconds, because some switches are slow and some packets are lost. The parameters that it shares \
 with ocf:heartbeat:IPaddr2 mean the same.
 
@@ -37,19 +39,29 @@ When the node freezes: with the parameter lease the kernel removes the address b
 half a second after the lease that follows the last monitor. Without lease it stays until the node \
 is fenced.",
     parameters: &[
-        ParameterSpec::new("ip", "Service address", "The IPv4 or IPv6 address.").required(),
+        ParameterSpec::new(
+            "ip",
+            "Service addresses",
+            "IPv4 and IPv6 addresses, separated by spaces. A reload sets the added ones and \
+             deletes the removed ones.",
+        )
+        .required()
+        .reloadable(),
         ParameterSpec::new(
             "nic",
             "Network interface",
             "Interface for the address. Without it, the one that has another address in the same \
-             network.",
-        ),
+             network. Give one for all addresses, or one for each.",
+        )
+        .reloadable(),
         ParameterSpec::new(
             "cidr_netmask",
             "Network mask",
             "Length of the network's prefix, or an IPv4 mask. Without it, that of the interface's \
-             other address in the same network, or else a host prefix (32 or 128).",
-        ),
+             other address in the same network, or else a host prefix (32 or 128). Give one for \
+             all addresses, or one for each.",
+        )
+        .reloadable(),
         LEASE_PARAMETER,
         TICKET_PARAMETER,
     ],
@@ -65,10 +77,67 @@ is fenced.",
 };
 
 pub(crate) struct VipAgent {
+    addresses: Vec<ServiceAddress>,
+    lease_duration: Option<Duration>,
+}
+
+#[derive(Clone)]
+struct ServiceAddress {
     address: IpAddr,
     nic: Option<String>,
     prefix_len: Option<u8>,
-    lease_duration: Option<Duration>,
+}
+
+/// Where the resource has set an address. Its line in the record is `ADDRESS PREFIX_LEN NIC`.
+#[derive(Clone, PartialEq, Eq)]
+struct Placement {
+    address: IpAddr,
+    prefix_len: u8,
+    nic: String,
+}
+
+impl fmt::Display for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.address, self.prefix_len, self.nic)
+    }
+}
+
+impl FromStr for Placement {
+    type Err = ();
+
+    fn from_str(line: &str) -> Result<Self, ()> {
+        let [address, prefix_len, nic] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return Err(());
+        };
+        let (address, prefix_len) = address.parse().ok().zip(prefix_len.parse().ok()).ok_or(())?;
+        Ok(Self { address, prefix_len, nic: nic.to_owned() })
+    }
+}
+
+impl Placement {
+    fn announce(&self, vip: &mut VipManager) -> Result<(), VipError> {
+        let link = vip.find_link(&self.nic)?;
+        vip.announce_to_neighbours(link, self.address)
+    }
+
+    fn delete(&self) -> Result<()> {
+        let mut vip = VipManager::open()?;
+        match vip.find_link(&self.nic) {
+            // The interface has been removed, and the address with it.
+            Err(VipError::NoInterface(_)) => Ok(()),
+            link => Ok(vip.delete_address(link?, self.address, self.prefix_len)?),
+        }
+    }
+}
+
+const RECORD_EXTENSION: &str = "addresses";
+
+fn read_placements(call: &AgentCall) -> Result<Vec<Placement>> {
+    files::read_record(&call.state_file_path(RECORD_EXTENSION))
+}
+
+fn write_placements(call: &AgentCall, placements: &[Placement]) -> Result<()> {
+    files::write_record(&call.state_file_path(RECORD_EXTENSION), placements)
 }
 
 #[derive(Debug)]
@@ -79,74 +148,95 @@ struct InterfaceAddress {
     flags: InterfaceFlags,
 }
 
+impl InterfaceAddress {
+    fn placement(&self) -> Placement {
+        Placement { address: self.address, prefix_len: self.prefix_len, nic: self.nic.clone() }
+    }
+}
+
 impl ResourceAgent for VipAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
-        let address: IpAddr = call.required_param("ip", "an address such as 192.0.2.10")?;
-        let prefix_len = call.raw_param("cidr_netmask").map(|text| {
-            let invalid = || {
-                ActionError::not_configured(format!(
-                    "cidr_netmask={text:?} is not a valid mask for {address}"
-                ))
-            };
-            parse_netmask(text)
-                .filter(|prefix_len| *prefix_len <= address_bit_len(address))
-                .ok_or_else(invalid)
-        });
-        let nic = call.raw_param("nic").map(str::to_owned);
-        Ok(Self {
-            address,
-            nic,
-            prefix_len: prefix_len.transpose()?,
-            lease_duration: lease::parse_lease_param(call)?,
-        })
+        let ips: Vec<IpAddr> = call.list_param("ip", "an address such as 192.0.2.10")?;
+        if ips.is_empty() {
+            return Err(call.missing_param_error("ip"));
+        }
+        let nics = call.parallel_list_param::<String>("nic", "a name", ("ip", ips.len()))?;
+        let masks =
+            call.parallel_list_param::<String>("cidr_netmask", "a mask", ("ip", ips.len()))?;
+        let mut addresses = Vec::new();
+        for ((address, nic), mask) in ips.into_iter().zip(nics).zip(masks) {
+            let prefix_len = mask.map(|text| {
+                let prefix_len = parse_netmask(&text).filter(|n| *n <= address_bit_len(address));
+                prefix_len.ok_or_else(|| {
+                    ActionError::not_configured(format!(
+                        "cidr_netmask={text:?} is not a valid mask for {address}"
+                    ))
+                })
+            });
+            addresses.push(ServiceAddress { address, nic, prefix_len: prefix_len.transpose()? });
+        }
+        Ok(Self { addresses, lease_duration: lease::parse_lease_param(call)? })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
-        let (nic, prefix_len) = self.resolve_nic_and_prefix_len()?;
-        let mut vip = self.assign_address(&nic, prefix_len)?;
-        if let Err(error) = self.announce_address(&mut vip, &nic) {
-            // The start still succeeds, because the address works. Neighbours that have cached the
+        let placements = self.resolve_placements()?;
+        write_placements(call, &placements)?;
+        let mut vip = self.assign_addresses(&placements)?;
+        if let Err(error) = placements.iter().try_for_each(|place| place.announce(&mut vip)) {
+            // The start still succeeds, because the addresses work. Neighbours that have cached the
             // old holder's MAC address find this node when their entry expires.
-            eprintln!("{} is set, but its neighbours were not notified: {error}", self.address);
+            eprintln!("the addresses are set, but their neighbours were not notified: {error}");
             return Ok(Health::Running);
         }
         spawn_background_action(call, "announce")?;
         Ok(Health::Running)
     }
 
-    async fn stop(&self, _: &AgentCall) -> Result<()> {
-        let assignments = self.find_interfaces_with_vip()?;
-        if assignments.is_empty() {
-            return Ok(());
-        }
-        let mut vip = VipManager::open()?;
-        for assignment in assignments {
-            let link = match vip.find_link(&assignment.nic) {
-                // The interface has just been removed, and the address with it.
-                Err(VipError::NoInterface(_)) => continue,
-                link => link?,
-            };
-            vip.delete_address(link, self.address, assignment.prefix_len)?;
-        }
-        Ok(())
+    async fn stop(&self, call: &AgentCall) -> Result<()> {
+        self.addresses.iter().try_for_each(ServiceAddress::delete)?;
+        Self::stop_recorded(call).await
+    }
+
+    async fn stop_recorded(call: &AgentCall) -> Result<()> {
+        read_placements(call)?.into_iter().try_for_each(|p| ServiceAddress::from(p).delete())?;
+        files::remove_if_exists(&call.state_file_path(RECORD_EXTENSION))
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        let assignments = self.find_interfaces_with_vip()?;
-        let Some(assignment) = assignments.first() else { return Ok(Health::Stopped) };
+        // A recurring monitor may still have the parameters from before a reload.
+        let recorded = read_placements(call)?;
+        let addresses = if call.monitor_interval.is_none() || recorded.is_empty() {
+            self.addresses.clone()
+        } else {
+            recorded.into_iter().map(ServiceAddress::from).collect()
+        };
+        let (mut assignments, mut missing) = (Vec::new(), None);
+        for address in &addresses {
+            match address.find_interfaces_with_vip()?.into_iter().next() {
+                Some(assignment) => assignments.push(assignment),
+                None => missing = Some(address.address),
+            }
+        }
+        if assignments.is_empty() {
+            return Ok(Health::Stopped);
+        }
+        if let Some(address) = missing {
+            let reason = format!("{address} is missing while others are set; start it again");
+            return Err(ActionError::generic(reason));
+        }
         if let Some(lease) = self.lease_duration
             && lease::should_renew_lease(call, lease).await?
         {
-            self.assign_address(&assignment.nic, assignment.prefix_len)?;
+            let placements: Vec<_> = assignments.iter().map(InterfaceAddress::placement).collect();
+            self.assign_addresses(&placements)?;
         }
         if call.check_level >= 10 {
-            if !assignment.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING) {
-                let reason = format!(
-                    "{} has no link; clients get no answer; check its cable",
-                    assignment.nic
-                );
+            let has_link = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
+            if let Some(down) = assignments.iter().find(|a| !a.flags.contains(has_link)) {
+                let reason =
+                    format!("{} has no link; clients get no answer; check its cable", down.nic);
                 return Err(ActionError::generic(reason));
             }
             if !has_capability(CAP_NET_RAW) {
@@ -159,47 +249,68 @@ impl ResourceAgent for VipAgent {
     }
 
     async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
-        let (nic, _) = self.resolve_nic_and_prefix_len()?;
-        VipManager::open().and_then(|mut vip| vip.find_link(&nic))?;
+        for placement in self.resolve_placements()? {
+            VipManager::open().and_then(|mut vip| vip.find_link(&placement.nic))?;
+        }
         if has_capability(CAP_NET_RAW) { Ok(()) } else { Err(VipError::NotPermitted.into()) }
     }
 
-    async fn reload(&self, _: &AgentCall) -> Result<()> {
-        let (nic, prefix_len) = self.resolve_nic_and_prefix_len()?;
-        self.assign_address(&nic, prefix_len).map(drop)
+    /// Deletes first, because the kernel removes an IPv4 address together with the first one of its
+    /// subnet.
+    async fn reload(&self, call: &AgentCall) -> Result<()> {
+        let (old, new) = (read_placements(call)?, self.resolve_placements()?);
+        old.iter().filter(|place| !new.contains(place)).try_for_each(Placement::delete)?;
+        self.start(call).await.map(drop)
     }
 
     /// Repeats the gratuitous ARP or neighbour advertisement according to `ANNOUNCE_SCHEDULE`, and
-    /// stops early if the address is removed.
+    /// stops early if the addresses are removed.
     async fn run_background_process(&self, _: &AgentCall, _: Action) -> Result<()> {
         detach_from_parent_session();
         let started_at = Instant::now();
-        let (nic, _) = self.resolve_nic_and_prefix_len()?;
         let mut vip = VipManager::open()?;
         for delay in ANNOUNCE_SCHEDULE.into_iter().skip(1) {
             sleep_until(started_at + delay).await;
-            if self.find_interfaces_with_vip()?.is_empty() {
+            let mut assignments = Vec::new();
+            for address in &self.addresses {
+                assignments.extend(address.find_interfaces_with_vip()?.into_iter().next());
+            }
+            if assignments.is_empty() {
                 return Ok(());
             }
-            self.announce_address(&mut vip, &nic)?;
+            assignments.iter().try_for_each(|a| a.placement().announce(&mut vip))?;
         }
         Ok(())
     }
 }
 
 impl VipAgent {
-    /// Adds the address, or renews its lifetime.
-    fn assign_address(&self, nic: &str, prefix_len: u8) -> Result<VipManager> {
-        let mut vip = VipManager::open()?;
-        let link = vip.find_link(nic)?;
-        let lifetime = self.lease_duration.unwrap_or(INFINITE_LIFETIME);
-        vip.add_address(link, self.address, prefix_len, lifetime)?;
-        Ok(vip)
+    fn resolve_placements(&self) -> Result<Vec<Placement>> {
+        self.addresses.iter().map(ServiceAddress::resolve_placement).collect()
     }
 
-    fn announce_address(&self, vip: &mut VipManager, nic: &str) -> Result<(), VipError> {
-        let link = vip.find_link(nic)?;
-        vip.announce_to_neighbours(link, self.address)
+    /// Adds the addresses, or renews their lifetime.
+    fn assign_addresses(&self, placements: &[Placement]) -> Result<VipManager> {
+        let mut vip = VipManager::open()?;
+        let lifetime = self.lease_duration.unwrap_or(INFINITE_LIFETIME);
+        for Placement { address, prefix_len, nic } in placements {
+            let link = vip.find_link(nic)?;
+            vip.add_address(link, *address, *prefix_len, lifetime)?;
+        }
+        Ok(vip)
+    }
+}
+
+impl From<Placement> for ServiceAddress {
+    fn from(Placement { address, prefix_len, nic }: Placement) -> Self {
+        Self { address, nic: Some(nic), prefix_len: Some(prefix_len) }
+    }
+}
+
+impl ServiceAddress {
+    /// Needs no privilege if the address is absent.
+    fn delete(&self) -> Result<()> {
+        self.find_interfaces_with_vip()?.iter().try_for_each(|found| found.placement().delete())
     }
 
     /// Loopback counts only if the `nic` parameter names it, because nodes behind a load balancer
@@ -216,7 +327,7 @@ impl VipAgent {
     }
 
     /// Values that are not configured come from another local address in the same network.
-    fn resolve_nic_and_prefix_len(&self) -> Result<(String, u8)> {
+    fn resolve_placement(&self) -> Result<Placement> {
         let is_same_network = |assignment: &InterfaceAddress| {
             assignment.address != self.address
                 && self.nic.as_ref().is_none_or(|nic| *nic == assignment.nic)
@@ -234,7 +345,8 @@ impl VipAgent {
                 ),
             )
         })?;
-        Ok((nic, prefix_len.unwrap_or(address_bit_len(self.address))))
+        let prefix_len = prefix_len.unwrap_or(address_bit_len(self.address));
+        Ok(Placement { address: self.address, prefix_len, nic })
     }
 }
 

@@ -15,6 +15,7 @@
 mod resource;
 mod serve;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use nix::sys::signal::{Signal, kill};
@@ -49,6 +50,10 @@ pub(crate) enum Command {
     Status,
     Shutdown,
 }
+
+/// Replaces the routers, prefixes and attributes of a BGP keeper with those of these parameters.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Reload(BTreeMap<String, String>);
 
 /// The role in which the keeper announces its prefixes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -93,6 +98,7 @@ pub(crate) enum CommandError {
 protocol! {
     pub(crate) enum Request: error = CommandError, max_reply_bytes = MAX_MESSAGE_BYTES;
     Command => KeeperStatus,
+    Reload => KeeperStatus,
 }
 
 /// Controls the keeper process of a local resource. The process need not be running.
@@ -139,7 +145,10 @@ impl<'a> KeeperClient<'a> {
     }
 
     /// Sends one command, and returns the keeper's state after it.
-    pub(crate) async fn send_command(&self, command: Command) -> Result<KeeperStatus> {
+    pub(crate) async fn send_command<C>(&self, command: C) -> Result<KeeperStatus>
+    where
+        C: tierce_rpc::Call<Response = KeeperStatus, Error = CommandError>,
+    {
         // Allow time for two requests, because the keeper serves one at a time and may be busy with
         // another client.
         let timeout = self.call.capped_deadline(KEEPER_REQUEST_TIMEOUT * 2) - Instant::now();

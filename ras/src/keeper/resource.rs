@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Command, KeeperClient, KeeperStatus, NeighbourStatus, Role};
+use super::{Command, KeeperClient, KeeperStatus, NeighbourStatus, Reload, Role};
 use crate::call::{ActionError, Health, OcfCode, Result};
 use crate::lease;
 
@@ -49,6 +49,13 @@ impl KeeperClient<'_> {
         };
         evaluate_health(&self.wait_for_status(enough).await?, min_peers, 10)?;
         self.renew_lease(settings.lease_duration).await
+    }
+
+    /// Passes the call's parameters to the keeper, and waits until `min_peers` neighbours have the
+    /// new routes.
+    pub(crate) async fn reload(&self, settings: KeeperSettings) -> Result<()> {
+        self.send_command(Reload(self.call.parameters().clone())).await?;
+        self.change_role(Command::Status, settings).await
     }
 
     /// A recurring monitor also renews the lease.

@@ -11,7 +11,7 @@ use tierce_sys::priority::{Priority, elevate_current_thread};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{Command, CommandError, KeeperStatus, NeighbourStatus, Request, Role};
+use super::{Command, CommandError, KeeperStatus, NeighbourStatus, Reload, Request, Role};
 use crate::call::{ActionError, AgentCall, Result};
 use crate::files;
 use crate::limits::{
@@ -28,8 +28,9 @@ const RPC_LIMITS: ServerLimits = ServerLimits {
 
 struct KeeperState<'a> {
     announcer: Announcer,
-    backend: &'a Backend,
-    prefixes: &'a [IpNet],
+    call: &'a AgentCall,
+    backend: Backend,
+    prefixes: Vec<IpNet>,
     role: Role,
     advertisement: Advertisement,
     lease_deadline: Option<Instant>,
@@ -51,8 +52,16 @@ pub(crate) async fn run_keeper(
     let _ = writeln!(std::io::stdout(), "{}", status_line.replace('\n', " "));
     let (ControlSocket { liveness_lock: _lock, server }, announcer) = ready?;
     let (role, advertisement) = (Role::Idle, Advertisement::Withdrawn);
-    let mut sessions =
-        KeeperState { announcer, backend, prefixes, role, advertisement, lease_deadline: None };
+    let (backend, prefixes) = (backend.clone(), prefixes.to_vec());
+    let mut sessions = KeeperState {
+        announcer,
+        call,
+        backend,
+        prefixes,
+        role,
+        advertisement,
+        lease_deadline: None,
+    };
     // From here on, this thread serves only sockets and the speakers' timers (S2).
     let _priority = elevate_current_thread(Priority::Protocol);
     let reason = sessions.serve_until_shutdown(&server).await?;
@@ -108,11 +117,42 @@ impl KeeperState<'_> {
         }
     }
 
-    /// Returns the command, or `None` if the connection has failed.
+    /// Returns the command, or `None` for a reload or if the connection has failed.
     async fn handle_request(&mut self, mut connection: Connection) -> Option<Command> {
-        let Request::Command(command) = connection.receive().await.ok()?;
-        connection.respond(command, |command| self.execute_command(command)).await.ok()?;
-        Some(command)
+        match connection.receive().await.ok()? {
+            Request::Command(command) => {
+                connection.respond(command, |command| self.execute_command(command)).await.ok()?;
+                Some(command)
+            }
+            Request::Reload(reload) => {
+                let _ = connection.respond(reload, |reload| self.execute_reload(reload)).await;
+                None
+            }
+        }
+    }
+
+    async fn execute_reload(&mut self, reload: Reload) -> Result<KeeperStatus, CommandError> {
+        let result = self.replace_routes(&self.call.with_parameters(reload.0)).await;
+        result.map_err(|error| CommandError::AnnounceFailed(error.reason))?;
+        self.execute_command(Command::Status).await
+    }
+
+    /// Announces the new routes before it withdraws the old ones.
+    async fn replace_routes(&mut self, call: &AgentCall) -> Result<()> {
+        let (backend, prefixes) = crate::agents::bgp::load_routes(call)?;
+        let mut announcer = Announcer::spawn_sharing(backend.clone(), &[&self.announcer])?;
+        let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
+        // Only a holder's route can be drained.
+        if let Advertisement::Draining(term) = self.advertisement {
+            announcer.advertise_and_wait(&prefixes, Advertisement::Holder(term), deadline).await?;
+        }
+        announcer.advertise_and_wait(&prefixes, self.advertisement, deadline).await?;
+        let (kept, removed): (Vec<_>, Vec<_>) =
+            self.prefixes.iter().partition(|prefix| prefixes.contains(prefix));
+        kept.into_iter().try_for_each(|prefix| self.announcer.hand_over(prefix, &[&announcer]))?;
+        self.announcer.advertise_and_wait(&removed, Advertisement::Withdrawn, deadline).await?;
+        (self.announcer, self.backend, self.prefixes) = (announcer, backend, prefixes);
+        Ok(())
     }
 
     async fn execute_command(&mut self, command: Command) -> Result<KeeperStatus, CommandError> {
@@ -152,7 +192,7 @@ impl KeeperState<'_> {
     ) -> Result<(), CommandError> {
         let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
         let result =
-            self.announcer.advertise_and_wait(self.prefixes, advertisement, deadline).await;
+            self.announcer.advertise_and_wait(&self.prefixes, advertisement, deadline).await;
         result.map_err(|error| CommandError::AnnounceFailed(error.to_string()))?;
         (self.role, self.advertisement) = (role, advertisement);
         Ok(())
@@ -172,7 +212,7 @@ impl KeeperState<'_> {
             }]
         };
         let mut neighbours: Vec<NeighbourStatus> = Vec::new();
-        for prefix in self.prefixes {
+        for prefix in &self.prefixes {
             let mut status = match self.announcer.query_route_status(*prefix, deadline).await {
                 Ok(status) => status,
                 Err(error) => return placeholder(error.to_string()),
@@ -188,7 +228,8 @@ impl KeeperState<'_> {
                 });
             }
             for peer in status.peers {
-                let has_routes = peer.has_expected_route(self.backend, *prefix, self.advertisement);
+                let has_routes =
+                    peer.has_expected_route(&self.backend, *prefix, self.advertisement);
                 if let Some(known) = neighbours.iter_mut().find(|known| known.name == peer.name) {
                     known.has_routes &= has_routes;
                     continue;
@@ -212,7 +253,7 @@ impl KeeperState<'_> {
     async fn shutdown(mut self, reason: &str) {
         if let Backend::Daemon(_) = self.backend {
             let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
-            for prefix in self.prefixes {
+            for prefix in &self.prefixes {
                 // Errors are ignored: the stop action withdraws again, and after a lease expiry the
                 // next monitor checks the route.
                 let _ = self

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use hickory_proto::op::ResponseCode;
-use tierce_remedy::{Diagnose, Diagnosis, remedy};
+use tierce_remedy::{Diagnose, Diagnosis, Remedy, remedy};
 
 use crate::fence::{DnsTerm, SiteName};
 
@@ -32,14 +32,19 @@ impl std::fmt::Display for DnsEndpoint {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum DnsError {
-    /// The fence record has a newer term, so this site is no longer the holder.
+    /// The fence record has a newer term. Either this site is no longer the holder, or an earlier
+    /// cluster has left the record.
     Superseded {
+        /// The DNS name of the fence record.
+        record: String,
         term: DnsTerm,
         site: SiteName,
     },
     /// Another site has written the same term. Each term has only one holder, so this must never
     /// happen.
     TermConflict {
+        /// The DNS name of the fence record.
+        record: String,
         term: DnsTerm,
         /// The site that wrote the term first.
         site: SiteName,
@@ -129,6 +134,12 @@ pub enum DnsError {
         name: String,
         description: &'static str,
     },
+    /// The fence record has a term that this cluster's ledger has not reached.
+    ForeignFence {
+        /// The DNS name of the fence record.
+        record: String,
+        term: DnsTerm,
+    },
     InvalidInput {
         reason: String,
     },
@@ -138,25 +149,38 @@ pub enum DnsError {
     },
 }
 
+impl DnsError {
+    /// Returns true if the server gave no answer, so that nothing is known about its records.
+    pub fn is_unanswered(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable { .. } | Self::NoResponse { .. } | Self::OutcomeUnknown { .. }
+        )
+    }
+
+    /// Returns true if the fence record belongs to another holder with the same or a newer term.
+    pub fn is_superseded(&self) -> bool {
+        matches!(self, Self::Superseded { .. } | Self::TermConflict { .. })
+    }
+}
+
 impl Diagnose for DnsError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Superseded { term, site } => Diagnosis::new(format!(
-                "the name is already held by {site} with the newer term {term}"
-            ))
-            .with_effect("nothing was written")
-            .with_remedy(remedy!("stop serving and ask the ledger who holds the ticket")),
-            Self::TermConflict { term, site } => Diagnosis::new(format!(
-                "term {term} of this name was already written by {site}"
-            ))
-            .with_effect("nothing was written")
-            .with_remedy(remedy!(
-                "two sites claim one term: stop serving and compare both sites' ticket state"
-            )),
+            Self::Superseded { record, term, site } => {
+                Diagnosis::new(format!("{site} already holds the name with the newer term {term}"))
+                    .with_effect("nothing was written")
+                    .with_remedy(stale_fence_remedy(record))
+            }
+            Self::TermConflict { record, term, site } => {
+                Diagnosis::new(format!("term {term} of this name was already written by {site}"))
+                    .with_effect("nothing was written")
+                    .with_remedy(stale_fence_remedy(record))
+            }
             Self::FenceUnreadable { name, reason } => {
                 Diagnosis::new(format!("the fence record {name} is not readable ({reason})"))
                     .with_effect("nothing was written")
-                    .with_remedy(remedy!("look at it with `dig TXT {name}` and repair it by hand"))
+                    .with_remedy(remedy!("look at it with `dig TXT {name}` and delete it"))
             }
             Self::OutcomeUnknown { server } => Diagnosis::new(format!(
                 "the answer of {server} to an update was lost and could not be read back \
@@ -172,12 +196,12 @@ impl Diagnose for DnsError {
             Self::Unreachable { server, reason } => {
                 Diagnosis::new(format!("{server} cannot be reached ({reason})"))
                     .with_effect("nothing was written")
-                    .with_remedy(remedy!("check the network path and retry"))
+                    .with_remedy(remedy!("start the name server, or repair the path to it"))
             }
             Self::NoResponse { server } => {
                 Diagnosis::new(format!("{server} gave no answer before the deadline"))
                     .with_effect("the state of the record is unknown")
-                    .with_remedy(remedy!("retry"))
+                    .with_remedy(remedy!("check the name server, and the path to it"))
             }
             Self::InvalidResponse { server, reason } => {
                 Diagnosis::new(format!("{server} sent an invalid response ({reason})"))
@@ -257,6 +281,11 @@ impl Diagnose for DnsError {
                     .with_effect("nothing was written")
                     .with_remedy(remedy!("remove that record, or choose another name"))
             }
+            Self::ForeignFence { record, term } => Diagnosis::new(format!(
+                "the fence record {record} has term {term}, which this cluster has not granted"
+            ))
+            .with_effect("the name server would refuse the next holder")
+            .with_remedy(remedy!("if no other cluster uses the name, delete the TXT at {record}")),
             Self::InvalidInput { reason: description } => Diagnosis::new(description)
                 .with_effect("nothing was sent")
                 .with_remedy(remedy!("correct the configuration")),
@@ -309,6 +338,10 @@ impl TsigFault {
             Self::Other => "look into the name server's log",
         }
     }
+}
+
+fn stale_fence_remedy(record: &str) -> Remedy {
+    remedy!("if that term is from an earlier cluster, delete the TXT at {record}")
 }
 
 fn rcode_remedy(code: ResponseCode) -> &'static str {

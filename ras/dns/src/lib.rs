@@ -24,6 +24,7 @@
 //! Invariants:
 //! - A name is never left empty: there is no call that deletes one.
 //! - An older term never replaces a fence record.
+//! - A CNAME at the name fails the update, and a wildcard is never taken for the fence record.
 //! - A lost answer is never treated as a refusal.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
@@ -49,12 +50,12 @@ pub mod update;
 
 pub use client::FencedUpdate;
 pub use error::{DnsEndpoint, DnsError};
-pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName};
+pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName, fence_record_name};
 pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use hosted_zone::{AccessKey, Credentials, HostedZone};
 pub use key::TsigKey;
-pub use preflight::{CheckResult, Severity, preflight};
+pub use preflight::{CheckResult, Severity, preflight, preflight_with_newest_term};
 pub use probe::{QueryResponse, query, query_recursive};
 pub use propagation::{
     PropagationResult, ServedRecords, format_client_delay, query_served_records, verify_propagation,

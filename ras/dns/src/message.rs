@@ -1,6 +1,6 @@
 //! Builds the RFC 2136 messages of a fenced update, and parses the fence record from responses.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, TXT};
@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::FenceRecord;
+use crate::propagation::ServedRecords;
 use crate::settings::{Settings, ValidatedNames};
 use crate::transport::{DnsConnection, ExchangeError};
 
@@ -39,31 +40,64 @@ pub(crate) async fn send_query(
     }
 }
 
-/// Requires an authoritative response, because a resolver's cache may report the fence record as
-/// absent after it has been written.
+/// Returns the answer section. Requires an authoritative response, because a resolver's cache may
+/// report a record as absent after it has been written.
+async fn query_authoritative(
+    stream: &mut DnsConnection,
+    names: &ValidatedNames,
+    name: &Name,
+    record_type: RecordType,
+    deadline: Instant,
+) -> Result<Vec<Record>, ExchangeError> {
+    let server = stream.server_addr();
+    let response = send_query(stream, name, record_type, deadline).await?;
+    Err(ExchangeError::Failed(match response.response_code {
+        ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => {
+            return Ok(response.answers);
+        }
+        ResponseCode::NoError | ResponseCode::NXDomain => DnsError::InvalidResponse {
+            server,
+            reason: format!("not authoritative for {}: is it a resolver?", names.zone),
+        },
+        code @ (ResponseCode::Refused | ResponseCode::NotAuth) => {
+            DnsError::ZoneMissing { server, zone: names.zone.to_string(), code }
+        }
+        code => DnsError::Refused { server, code },
+    }))
+}
+
+/// Returns `None` if there is no fence record, even if a wildcard answers in its place.
 pub(crate) async fn read_fence(
     stream: &mut DnsConnection,
     names: &ValidatedNames,
     deadline: Instant,
 ) -> Result<Option<ObservedFence>, ExchangeError> {
-    let server = stream.server_addr();
-    let response = send_query(stream, &names.fence_record_name, RecordType::TXT, deadline).await?;
-    let refused = match response.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => None,
-        ResponseCode::NoError | ResponseCode::NXDomain => Some(DnsError::InvalidResponse {
-            server,
-            reason: format!("not authoritative for {}: is it a resolver?", names.zone),
-        }),
-        code @ (ResponseCode::Refused | ResponseCode::NotAuth) => {
-            Some(DnsError::ZoneMissing { server, zone: names.zone.to_string(), code })
+    let (name, probe) = (&names.fence_record_name, &names.wildcard_probe_name);
+    let answers = query_authoritative(stream, names, name, RecordType::TXT, deadline).await?;
+    let fence = extract_fence(name, &answers);
+    if fence.is_err() {
+        let wildcard = query_authoritative(stream, names, probe, RecordType::TXT, deadline).await?;
+        if has_same_data(&answers, &wildcard) {
+            return Ok(None);
         }
-        code => Some(DnsError::Refused { server, code }),
-    };
-    match refused {
-        Some(error) => Err(ExchangeError::Failed(error)),
-        None => extract_fence(&names.fence_record_name, &response.answers)
-            .map_err(ExchangeError::Failed),
     }
+    fence.map_err(ExchangeError::Failed)
+}
+
+/// Ignores the records' names and order.
+pub(crate) fn has_same_data(left: &[Record], right: &[Record]) -> bool {
+    left.len() == right.len() && left.iter().all(|l| right.iter().any(|r| l.data == r.data))
+}
+
+pub(crate) async fn read_records(
+    stream: &mut DnsConnection,
+    names: &ValidatedNames,
+    deadline: Instant,
+) -> Result<ServedRecords, ExchangeError> {
+    let (fence, name) = (read_fence(stream, names, deadline).await?, &names.service_name);
+    let mut answers = query_authoritative(stream, names, name, RecordType::A, deadline).await?;
+    answers.extend(query_authoritative(stream, names, name, RecordType::AAAA, deadline).await?);
+    Ok(ServedRecords::from_answers(name, fence.map(|fence| fence.parsed), answers))
 }
 
 /// Returns `None` if `name` has no TXT record. Fails if it has several, or one that is not a valid
@@ -87,7 +121,7 @@ pub(crate) fn extract_fence(
     Ok(Some(ObservedFence { raw: first.clone(), parsed: record }))
 }
 
-pub(crate) fn empty_update(zone: &Name) -> Message {
+fn empty_update(zone: &Name) -> Message {
     let mut message = Message::new(Message::query().id, MessageType::Query, OpCode::Update);
     message.add_query(Query::query(zone.clone(), RecordType::SOA));
     message
@@ -118,6 +152,11 @@ pub(crate) fn build_update_template(
     let mut message = empty_update(&names.zone);
     let rrset = observed.map_or(&[][..], |observed| std::slice::from_ref(&observed.raw));
     add_prerequisite(&mut message, &names.fence_record_name, RecordType::TXT, rrset);
+    // A server ignores records that are added beside a CNAME, and still reports success (RFC 2136
+    // section 3.4.2.2).
+    for name in [&names.service_name, &names.fence_record_name] {
+        add_prerequisite(&mut message, name, RecordType::CNAME, &[]);
+    }
     // Delete the three old RRsets (RFC 2136 section 2.5.2), then add the new addresses (section
     // 2.5.1).
     message.add_authority(empty_record(&names.fence_record_name, RecordType::TXT, DNSClass::ANY));
@@ -133,6 +172,24 @@ pub(crate) fn build_update_template(
     message
 }
 
+/// Builds an update that needs the same permissions as a real one, but changes nothing. It deletes
+/// one record of each type, with data that no zone has. So it neither raises the zone's serial nor
+/// conflicts with the holder's update.
+pub(crate) fn build_test_update(names: &ValidatedNames) -> Message {
+    let mut message = empty_update(&names.zone);
+    for (name, data) in [
+        (&names.fence_record_name, RData::TXT(TXT::new(vec!["permission test".to_owned()]))),
+        (&names.service_name, RData::A(A(Ipv4Addr::BROADCAST))),
+        // The prefix 100::/64 only discards packets (RFC 6666).
+        (&names.service_name, RData::AAAA(AAAA::new(0x100, 0, 0, 0, 0, 0, 0, 0x53))),
+    ] {
+        let mut record = Record::from_rdata(name.clone(), 0, data);
+        record.dns_class = DNSClass::NONE;
+        message.add_authority(record);
+    }
+    message
+}
+
 /// Returns the one record that a message from `build_update_template` still lacks.
 pub(crate) fn fence_txt_record(names: &ValidatedNames, ttl: u32, fence: &FenceRecord) -> Record {
     let text = RData::TXT(TXT::new(vec![fence.to_string()]));
@@ -141,7 +198,7 @@ pub(crate) fn fence_txt_record(names: &ValidatedNames, ttl: u32, fence: &FenceRe
 
 /// Returns a record without data, which stands for a whole RRset in RFC 2136. Class `NONE` in a
 /// prerequisite requires the set to be absent, and class `ANY` in an update deletes it.
-pub(crate) fn empty_record(name: &Name, record_type: RecordType, class: DNSClass) -> Record {
+fn empty_record(name: &Name, record_type: RecordType, class: DNSClass) -> Record {
     let mut record = Record::update0(name.clone(), 0, record_type);
     record.dns_class = class;
     record

@@ -1,29 +1,28 @@
 //! Checks in advance that a failover will be able to write its name.
 //!
 //! Otherwise a fault would show only when the service has moved and its clients cannot follow. So
-//! the preflight tries every step, including the update itself. It sends a compare-and-set that
-//! replaces each record with itself. That passes through the server's key check, policy and
-//! prerequisites like a real update, but changes nothing. Route 53 instead gets an update that
-//! expects a wrong fence record, and must refuse it for that reason alone.
+//! the preflight tries every step, including the update itself. It sends an update that deletes
+//! records that do not exist. That passes through the server's key check and policy like a real
+//! update, but changes nothing. Route 53 instead gets an update that expects a wrong fence record,
+//! and must refuse it for that reason alone.
 //!
 //! If a check fails, the checks that depend on it are skipped. The other name servers are queried
 //! even if the primary has failed its checks.
 
 use std::fmt;
 
-use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::{DNSClass, Record, RecordType};
+use hickory_proto::rr::RecordType;
 use tierce_remedy::{Diagnose, Diagnosis};
 use tokio::time::Instant;
 
 use crate::error::{DnsEndpoint, DnsError, TsigFault};
-use crate::fence::CompareAndSwapOutcome;
+use crate::fence::{CompareAndSwapOutcome, DnsTerm};
 use crate::hosted_zone::{Credentials, HostedZone};
 use crate::limits::{CLOCK_SKEW_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
-use crate::message::{add_prerequisite, empty_record, empty_update, read_fence, send_query};
-use crate::probe::extract_addresses;
+use crate::message::{build_test_update, read_records, send_query};
 use crate::propagation::{ServedRecords, format_client_delay, query_served_records};
-use crate::refusal::{UpdateFailure, classify_update_failure, diagnose_refusal, extract_soa};
+use crate::refusal::extract_soa;
+use crate::rfc2136::{require_no_cname, send_test_update};
 use crate::route53;
 use crate::settings::{NameServer, Primary, Settings, ValidatedNames};
 use crate::transport::{DnsConnection, ExchangeError};
@@ -97,6 +96,16 @@ impl CheckResult {
 /// Checks that a failover could update the DNS name in `settings`, without changing any record. As
 /// far as possible, one failed check does not hide the results of the others.
 pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResult> {
+    preflight_with_newest_term(settings, None, deadline).await
+}
+
+/// Like [`preflight`], but also fails if the fence record's term is above `newest_term`, the
+/// highest term that this cluster can have granted so far.
+pub async fn preflight_with_newest_term(
+    settings: &Settings,
+    newest_term: Option<DnsTerm>,
+    deadline: Instant,
+) -> Vec<CheckResult> {
     let names = match settings.validated_names() {
         Ok(names) => names,
         Err(error) => return vec![CheckResult::from_error("settings", Severity::Error, &error)],
@@ -104,10 +113,10 @@ pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResul
     let mut results = Vec::new();
     let checked = match &settings.primary {
         Primary::Server(server) => {
-            check_name_server(server, settings, &names, deadline, &mut results).await
+            check_name_server(server, settings, &names, newest_term, deadline, &mut results).await
         }
         Primary::Route53(zone) => {
-            check_hosted_zone(zone, settings, &names, deadline, &mut results).await
+            check_hosted_zone(zone, settings, &names, newest_term, deadline, &mut results).await
         }
     };
     let served = match checked {
@@ -127,6 +136,7 @@ async fn check_name_server(
     primary: &NameServer,
     settings: &Settings,
     names: &ValidatedNames,
+    newest_term: Option<DnsTerm>,
     deadline: Instant,
     results: &mut Vec<CheckResult>,
 ) -> Result<ServedRecords, CheckResult> {
@@ -155,20 +165,24 @@ async fn check_name_server(
     results
         .push(CheckResult::ok("zone", format!("{} is there, serial {}", names.zone, soa.serial)));
 
-    let sets =
-        CurrentRecordSets::read(&mut stream, names, deadline).await.map_err(
-            |failed| match failed {
-                ExchangeError::ResponseLost => {
-                    error("reach")(DnsError::NoResponse { server: server.into() })
-                }
-                ExchangeError::Failed(refused) => error("owner")(refused),
-            },
-        )?;
-    results.push(check_name_ownership(names, &sets.parsed_records));
-    results.push(check_write_access(&mut stream, names, &sets, deadline).await);
+    let served = read_records(&mut stream, names, deadline).await;
+    let served = served.map_err(|failed| match failed {
+        ExchangeError::ResponseLost => {
+            error("reach")(DnsError::NoResponse { server: server.into() })
+        }
+        ExchangeError::Failed(refused) => error("owner")(refused),
+    })?;
+    let write = send_test_update(&mut stream, names, build_test_update(names), deadline).await;
+    if write.is_ok() {
+        require_no_cname(&mut stream, names, deadline).await.map_err(error("owner"))?;
+    }
+    results.push(check_name_ownership(names, &served, newest_term));
+    results.push(write.map_or_else(error("write"), |_| {
+        CheckResult::ok("write", "an update that changes nothing was accepted")
+    }));
     // The negative caching TTL is the lower of the SOA's TTL and MINIMUM (RFC 2308 section 5).
-    results.extend(check_ttl(settings, &sets.parsed_records, soa_ttl.min(soa.minimum)));
-    Ok(sets.parsed_records)
+    results.extend(check_ttl(settings, &served, soa_ttl.min(soa.minimum)));
+    Ok(served)
 }
 
 /// Returns `Err` for a failure that prevents the remaining Route 53 checks.
@@ -176,6 +190,7 @@ async fn check_hosted_zone(
     zone: &HostedZone,
     settings: &Settings,
     names: &ValidatedNames,
+    newest_term: Option<DnsTerm>,
     deadline: Instant,
     results: &mut Vec<CheckResult>,
 ) -> Result<ServedRecords, CheckResult> {
@@ -211,7 +226,7 @@ async fn check_hosted_zone(
     };
     results.push(CheckResult::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
     let served = updater.read_records(names, deadline).await.map_err(|e| failed("owner", e))?;
-    results.push(check_name_ownership(names, &served));
+    results.push(check_name_ownership(names, &served, newest_term));
     results.push(match updater.send_stale_test_update(settings, names, deadline).await {
         Ok(CompareAndSwapOutcome::RaceLost) => {
             CheckResult::ok("write", "the key may write, and a stale update fails")
@@ -288,67 +303,17 @@ fn format_clock_skew(skew_secs: i64) -> String {
     }
 }
 
-/// The current content of the three RRsets that an update replaces.
-struct CurrentRecordSets {
-    fence_records: Vec<Record>,
-    a_records: Vec<Record>,
-    aaaa_records: Vec<Record>,
-    parsed_records: ServedRecords,
-}
-
-impl CurrentRecordSets {
-    async fn read(
-        stream: &mut DnsConnection,
-        names: &ValidatedNames,
-        deadline: Instant,
-    ) -> Result<Self, ExchangeError> {
-        let fence = read_fence(stream, names, deadline).await?;
-        let mut sets = Vec::new();
-        for record_type in [RecordType::A, RecordType::AAAA] {
-            let response = send_query(stream, &names.service_name, record_type, deadline).await?;
-            let is_match =
-                |r: &Record| r.name == names.service_name && r.record_type() == record_type;
-            sets.push(response.answers.into_iter().filter(is_match).collect::<Vec<_>>());
-        }
-        let (v6, v4) = (sets.pop().unwrap_or_default(), sets.pop().unwrap_or_default());
-        let mut addresses: Vec<_> = extract_addresses(&v4).chain(extract_addresses(&v6)).collect();
-        addresses.sort_unstable();
-        let served = ServedRecords {
-            fence: fence.as_ref().map(|fence| fence.parsed.clone()),
-            addresses,
-            ttl: v4.iter().chain(&v6).map(|record| record.ttl).max(),
-        };
-        Ok(Self {
-            fence_records: fence.into_iter().map(|fence| fence.raw).collect(),
-            a_records: v4,
-            aaaa_records: v6,
-            parsed_records: served,
-        })
-    }
-
-    /// An update that changes nothing: it requires the sets as they were read, and rewrites them.
-    fn noop_update(&self, names: &ValidatedNames) -> Message {
-        let mut message = empty_update(&names.zone);
-        let sets = [
-            (&names.fence_record_name, RecordType::TXT, &self.fence_records),
-            (&names.service_name, RecordType::A, &self.a_records),
-            (&names.service_name, RecordType::AAAA, &self.aaaa_records),
-        ];
-        for (name, record_type, set) in sets {
-            add_prerequisite(&mut message, name, record_type, set);
-            if set.is_empty() {
-                message.add_authority(empty_record(name, record_type, DNSClass::ANY));
-            }
-            for record in set {
-                message.add_authority(record.clone());
-            }
-        }
-        message
-    }
-}
-
-fn check_name_ownership(names: &ValidatedNames, served: &ServedRecords) -> CheckResult {
+fn check_name_ownership(
+    names: &ValidatedNames,
+    served: &ServedRecords,
+    newest_term: Option<DnsTerm>,
+) -> CheckResult {
     match &served.fence {
+        Some(fence) if newest_term.is_some_and(|newest| fence.term > newest) => {
+            let record = names.fence_record_name.to_string();
+            let error = DnsError::ForeignFence { record, term: fence.term };
+            CheckResult::from_error("owner", Severity::Error, &error)
+        }
         Some(_) => CheckResult::ok("owner", format!("{}: {served}", names.service_name)),
         None if served.addresses.is_empty() => CheckResult::new(
             "owner",
@@ -364,43 +329,6 @@ fn check_name_ownership(names: &ValidatedNames, served: &ServedRecords) -> Check
             "the first start replaces these addresses",
             "make sure that nothing else writes the name",
         ),
-    }
-}
-
-async fn check_write_access(
-    stream: &mut DnsConnection,
-    names: &ValidatedNames,
-    sets: &CurrentRecordSets,
-    deadline: Instant,
-) -> CheckResult {
-    let code = match stream.exchange(sets.noop_update(names), deadline).await {
-        Ok(response) => response.response_code,
-        Err(failed) => match classify_update_failure(failed) {
-            UpdateFailure::Refused(code) => code,
-            UpdateFailure::Diagnosed(error) => {
-                return CheckResult::from_error("write", Severity::Error, &error);
-            }
-            UpdateFailure::OutcomeUnknown => {
-                let error = DnsError::NoResponse { server: stream.server_addr().into() };
-                return CheckResult::from_error("write", Severity::Error, &error);
-            }
-        },
-    };
-    match code {
-        ResponseCode::NoError => {
-            CheckResult::ok("write", "an update that changes nothing was accepted")
-        }
-        ResponseCode::NXRRSet | ResponseCode::YXRRSet => CheckResult::new(
-            "write",
-            Severity::Warning,
-            "another writer changed the name during the test",
-            "this site's write permission was not verified",
-            "repeat the test",
-        ),
-        code => {
-            let error = diagnose_refusal(stream, names, code, deadline).await;
-            CheckResult::from_error("write", Severity::Error, &error)
-        }
     }
 }
 

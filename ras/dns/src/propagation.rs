@@ -9,15 +9,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::RecordType;
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
 use crate::fence::{DnsTerm, FenceRecord};
 use crate::limits::{INITIAL_PROPAGATION_POLL_DELAY, MAX_PROPAGATION_POLL_DELAY, QUERY_TIMEOUT};
-use crate::message::extract_fence;
-use crate::probe::{QueryResponse, query};
+use crate::message::{extract_fence, has_same_data};
+use crate::probe::{QueryResponse, extract_addresses, query};
 use crate::settings::{Settings, ValidatedNames};
 
 /// The time for which one kind of client caches an address, even if the TTL is shorter.
@@ -42,6 +42,8 @@ pub struct ServedRecords {
     pub addresses: Vec<IpAddr>,
     /// The highest TTL of the address records, in seconds. `None` without addresses.
     pub ttl: Option<u32>,
+    /// The target, if a CNAME answers for the name. The CNAME may come from a wildcard.
+    pub cname: Option<Name>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,13 +86,16 @@ async fn query_fence_and_addresses(
     )?;
     let (fence, v4, v6) =
         (require_authoritative(fence)?, require_authoritative(v4)?, require_authoritative(v6)?);
-    let mut addresses = [v4.addresses(), v6.addresses()].concat();
-    addresses.sort_unstable();
-    Ok(ServedRecords {
-        fence: extract_fence(&names.fence_record_name, &fence.records)?.map(|found| found.parsed),
-        addresses,
-        ttl: v4.records.iter().chain(&v6.records).map(|record| record.ttl).max(),
-    })
+    let mut observed = extract_fence(&names.fence_record_name, &fence.records);
+    if observed.is_err() {
+        let deadline = Instant::now() + QUERY_TIMEOUT;
+        let wildcard = query(server, &names.wildcard_probe_name, RecordType::TXT, deadline).await?;
+        if has_same_data(&fence.records, &wildcard.records) {
+            observed = Ok(None);
+        }
+    }
+    let (fence, answers) = (observed?.map(|found| found.parsed), [v4.records, v6.records].concat());
+    Ok(ServedRecords::from_answers(&names.service_name, fence, answers))
 }
 
 /// Polls all servers in `settings.verify_servers` concurrently until they serve the update with
@@ -111,9 +116,7 @@ pub async fn verify_propagation(
             return settings.verify_servers.iter().map(result).collect();
         }
     };
-    let mut addresses = settings.addrs.clone();
-    addresses.sort_unstable();
-    addresses.dedup();
+    let addresses = settings.sorted_addresses();
     let mut tasks = JoinSet::new();
     for (index, &server) in settings.verify_servers.iter().enumerate() {
         let (names, addresses, site) = (names.clone(), addresses.clone(), settings.site.clone());
@@ -147,7 +150,8 @@ async fn poll_until_served(
         let last_error = match query_fence_and_addresses(server, names, deadline).await {
             Ok(served) if is_expected(&served) => return Ok(()),
             Ok(ServedRecords { fence: Some(fence), .. }) if fence.term > term => {
-                return Err(DnsError::Superseded { term: fence.term, site: fence.site });
+                let record = names.fence_record_name.to_string();
+                return Err(DnsError::Superseded { record, term: fence.term, site: fence.site });
             }
             Ok(served) => DnsError::ServerLagging { server, served_records: served.to_string() },
             Err(error) => error,
@@ -171,6 +175,31 @@ impl std::fmt::Display for PropagationResult {
 }
 
 impl ServedRecords {
+    /// Ignores the addresses of other names, which follow a CNAME in an answer.
+    pub(crate) fn from_answers(
+        name: &Name,
+        fence: Option<FenceRecord>,
+        mut answers: Vec<Record>,
+    ) -> Self {
+        answers.retain(|record| record.name == *name);
+        let cname = answers.iter().find_map(|record| match &record.data {
+            RData::CNAME(target) => Some(target.0.to_lowercase()),
+            _ => None,
+        });
+        let mut addresses: Vec<_> = extract_addresses(&answers).collect();
+        addresses.sort_unstable();
+        let ttl = answers.iter().map(|record| record.ttl).max().filter(|_| cname.is_none());
+        Self { fence, addresses, ttl, cname }
+    }
+
+    /// Returns true if these are the records that `settings` would write under `term`. A shorter
+    /// TTL is accepted, because a server may limit it.
+    pub fn is_current(&self, settings: &Settings, term: DnsTerm) -> bool {
+        self.fence.as_ref().is_some_and(|fence| fence.term == term && fence.site == settings.site)
+            && self.addresses == settings.sorted_addresses()
+            && self.ttl <= Some(settings.ttl)
+    }
+
     pub fn eq_ignoring_ttl(&self, other: &Self) -> bool {
         self.fence == other.fence && self.addresses == other.addresses
     }
@@ -181,6 +210,9 @@ impl std::fmt::Display for ServedRecords {
         match &self.fence {
             Some(fence) => write!(f, "term {} of {}", fence.term, fence.site)?,
             None => f.write_str("no fence")?,
+        }
+        if let Some(target) = &self.cname {
+            return write!(f, ", a CNAME to {target}");
         }
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
         match addresses.as_slice() {

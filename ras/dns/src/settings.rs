@@ -1,5 +1,6 @@
 //! The settings of a fenced DNS update. They exclude the term, so they are known before a grant.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -72,6 +73,8 @@ pub(crate) struct ValidatedNames {
     pub(crate) zone: Name,
     pub(crate) service_name: Name,
     pub(crate) fence_record_name: Name,
+    /// A sibling of the fence record that nobody creates. Only a wildcard answers for it.
+    pub(crate) wildcard_probe_name: Name,
 }
 
 impl Settings {
@@ -100,6 +103,11 @@ impl Settings {
         self.validated_names().map(|_| ())
     }
 
+    /// Returns the addresses sorted and without duplicates, as `ServedRecords` has them.
+    pub fn sorted_addresses(&self) -> Vec<IpAddr> {
+        BTreeSet::from_iter(self.addrs.iter().copied()).into_iter().collect()
+    }
+
     pub(crate) fn validated_names(&self) -> Result<ValidatedNames, DnsError> {
         let invalid = |reason: String| Err(DnsError::InvalidInput { reason });
         let (zone, name) = (canonical_name(&self.zone), canonical_name(&self.name));
@@ -112,8 +120,11 @@ impl Settings {
         if let Primary::Route53(hosted) = &self.primary {
             hosted.validate(&name.to_ascii())?;
         }
+        let fence_record_name = fence_record_name(&name)?;
         Ok(ValidatedNames {
-            fence_record_name: fence_record_name(&name)?,
+            // The label is as long as the fence record's, so the name always fits.
+            wildcard_probe_name: name.prepend_label("_absent").unwrap_or_else(|_| name.clone()),
+            fence_record_name,
             zone,
             service_name: name,
         })

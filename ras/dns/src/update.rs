@@ -132,6 +132,43 @@ impl PreparedUpdate {
         Err(DnsError::NoResponse { server: self.settings.primary.endpoint() })
     }
 
+    /// Reads the fence record and the addresses from the primary. The queries are signed, so they
+    /// also test the key and the clock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the primary is unreachable, refuses a query or misses the deadline, or if the fence
+    /// record is invalid.
+    pub async fn read_records(&mut self, deadline: Instant) -> Result<ServedRecords, DnsError> {
+        self.cached_fence_read = None;
+        let served = match &mut self.updater {
+            ZoneUpdater::Server(updater) => updater.read_records(&self.names, deadline).await,
+            ZoneUpdater::Route53(updater) => updater.read_records(&self.names, deadline).await,
+        };
+        served.map_err(|failure| failure.into_query_error(self.settings.primary.endpoint()))
+    }
+
+    /// Tests that the primary would accept an update from this site. Changes neither a record nor
+    /// the zone's serial. Call `read_records` first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the primary refuses the update or misses the deadline, or if the name is a CNAME.
+    pub async fn test_write(&mut self, deadline: Instant) -> Result<(), DnsError> {
+        let Self { settings, names, updater, .. } = self;
+        match updater {
+            ZoneUpdater::Server(updater) => updater.test_write(names, deadline).await,
+            ZoneUpdater::Route53(updater) => {
+                match updater.send_stale_test_update(settings, names, deadline).await? {
+                    CompareAndSwapOutcome::ResponseLost => {
+                        Err(DnsError::NoResponse { server: settings.primary.endpoint() })
+                    }
+                    CompareAndSwapOutcome::RaceLost | CompareAndSwapOutcome::Written => Ok(()),
+                }
+            }
+        }
+    }
+
     /// Atomically replaces the addresses and the fence record, and retries until `deadline`.
     ///
     /// # Errors
@@ -180,7 +217,7 @@ impl PreparedUpdate {
                 // Fail at once, unless an earlier attempt may have been applied (`in_doubt`). Even
                 // then, fail if the current fence record forbids our write, because no retry can
                 // succeed.
-                Err(error) if !in_doubt || is_blocked_by_fence_record(&error) => return Err(error),
+                Err(error) if !in_doubt || is_blocked_by_zone_content(&error) => return Err(error),
                 // The response to our update was lost, and reading back has failed too. Only the
                 // server can tell whether the update was applied, so wait and retry. Refusals are
                 // retried as well, because a restarting server may refuse everything.
@@ -224,11 +261,16 @@ impl PreparedUpdate {
             },
         };
         if let Some(FenceRecord { term, site, .. }) = current.clone() {
+            let record = self.names.fence_record_name.to_string();
             match decide_write(current.as_ref(), fence) {
                 WriteDecision::Write => {}
                 WriteDecision::AlreadyApplied => return Ok(AttemptOutcome::AlreadyApplied),
-                WriteDecision::Superseded => return Err(DnsError::Superseded { term, site }),
-                WriteDecision::TermConflict => return Err(DnsError::TermConflict { term, site }),
+                WriteDecision::Superseded => {
+                    return Err(DnsError::Superseded { record, term, site });
+                }
+                WriteDecision::TermConflict => {
+                    return Err(DnsError::TermConflict { record, term, site });
+                }
             }
         }
         let Self { settings, names, updater, .. } = self;
@@ -283,12 +325,13 @@ pub async fn query_primary(
     }
 }
 
-/// These errors come from a successful read of the fence record, so retrying cannot help.
-fn is_blocked_by_fence_record(error: &DnsError) -> bool {
+/// These errors come from a successful read of the zone, so retrying cannot help.
+fn is_blocked_by_zone_content(error: &DnsError) -> bool {
     matches!(
         error,
         DnsError::Superseded { .. }
             | DnsError::TermConflict { .. }
             | DnsError::FenceUnreadable { .. }
+            | DnsError::ConflictingRecord { .. }
     )
 }

@@ -69,9 +69,16 @@ async fn update_with_stale_or_taken_term_is_refused() {
     let server = name_server.local_addr();
     unsigned_update(server, 1, 8).apply(test_deadline()).await.unwrap();
     let stale = unsigned_update(server, 0, 7).apply(test_deadline()).await;
-    assert_eq!(stale, Err(DnsError::Superseded { term: DnsTerm(8), site: site_name(1) }));
+    let record = || "_ticket.www.demo.test.".to_owned();
+    assert_eq!(
+        stale,
+        Err(DnsError::Superseded { record: record(), term: DnsTerm(8), site: site_name(1) })
+    );
     let same_term = unsigned_update(server, 0, 8).apply(test_deadline()).await;
-    assert_eq!(same_term, Err(DnsError::TermConflict { term: DnsTerm(8), site: site_name(1) }));
+    assert_eq!(
+        same_term,
+        Err(DnsError::TermConflict { record: record(), term: DnsTerm(8), site: site_name(1) })
+    );
     assert_eq!(query_addresses(server).await, [site_address(1)]);
 }
 

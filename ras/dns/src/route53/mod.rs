@@ -76,7 +76,12 @@ impl Route53Updater {
         if sets != self.last_read_sets {
             (self.last_read_sets, self.last_rejection) = (sets, None);
         }
-        Ok(ServedRecords { fence: record, addresses: addresses.into_iter().collect(), ttl })
+        Ok(ServedRecords {
+            fence: record,
+            addresses: addresses.into_iter().collect(),
+            ttl,
+            cname: None,
+        })
     }
 
     /// Writes the fence and address records, provided that they are unchanged since the last read.
@@ -120,7 +125,11 @@ impl Route53Updater {
             delete.retain(|other| other.record_type != set.record_type);
             delete.push(set.clone());
         }
-        self.submit_batch(xml::encode_change_batch(&delete, &self.last_read_sets), deadline).await
+        let batch = xml::encode_change_batch(&delete, &self.last_read_sets);
+        let outcome = self.submit_batch(batch, deadline).await;
+        // This rejection is intended, and must not fail the next real update.
+        self.last_rejection = None;
+        outcome
     }
 
     /// Returns the seconds for which resolvers cache a negative response (RFC 2308 section 5), or

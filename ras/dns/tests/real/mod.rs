@@ -1,6 +1,7 @@
 //! The client against real name servers: BIND 9, Knot DNS and PowerDNS, each with TSIG.
 
 mod crashes;
+mod foreign_records;
 mod latency;
 mod preflight;
 mod races;

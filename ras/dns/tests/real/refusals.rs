@@ -95,7 +95,11 @@ async fn signed_updates_apply_and_stale_term_is_refused() {
         server.signed_update(0, 1).apply(test_deadline()).await.unwrap();
         server.signed_update(1, 2).apply(test_deadline()).await.unwrap();
         let stale = server.signed_update(0, 1).apply(test_deadline()).await;
-        assert_eq!(stale, Err(DnsError::Superseded { term: DnsTerm(2), site: site_name(1) }));
+        let record = "_ticket.www.demo.test.".to_owned();
+        assert_eq!(
+            stale,
+            Err(DnsError::Superseded { record, term: DnsTerm(2), site: site_name(1) })
+        );
         assert_eq!(query_addresses(server.addr).await, [site_address(1)], "{kind:?}");
     }
 }

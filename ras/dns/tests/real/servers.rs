@@ -44,6 +44,8 @@ pub(crate) struct ServerOptions {
     pub(crate) primary: Option<SocketAddr>,
     pub(crate) notify_target: Option<SocketAddr>,
     pub(crate) clock_offset_secs: Option<i64>,
+    /// Further records of the zone: full name, type and data, with names lacking the final dot.
+    pub(crate) records: &'static [[&'static str; 3]],
 }
 
 pub(crate) struct NameServerProcess {
@@ -80,8 +82,8 @@ impl NameServerProcess {
         });
         match kind {
             ServerKind::Bind => write_bind_config(dir.path(), addr, &options),
-            ServerKind::Knot => write_knot_config(dir.path(), addr),
-            ServerKind::PowerDns => write_powerdns_config(dir.path(), addr),
+            ServerKind::Knot => write_knot_config(dir.path(), addr, &options),
+            ServerKind::PowerDns => write_powerdns_config(dir.path(), addr, &options),
         }
         let mut server = Self { addr, kind, dir, clock, child: None };
         server.spawn_and_wait().await;
@@ -162,8 +164,12 @@ pub(crate) fn free_socket_addr(ip: impl Into<IpAddr>) -> SocketAddr {
     }
 }
 
-fn write_zone_file(path: &Path) {
-    std::fs::write(path, format!("$TTL 1\n@ SOA {SOA_RDATA}\n@ NS ns\nns A 127.0.0.1\n")).unwrap();
+fn write_zone_file(path: &Path, options: &ServerOptions) {
+    let mut zone = format!("$TTL 1\n@ SOA {SOA_RDATA}\n@ NS ns\nns A 127.0.0.1\n$ORIGIN .\n");
+    for record in options.records {
+        let _ = writeln!(zone, "{}", record.join(" "));
+    }
+    std::fs::write(path, zone).unwrap();
 }
 
 fn write_bind_config(dir: &Path, addr: SocketAddr, options: &ServerOptions) {
@@ -174,7 +180,7 @@ fn write_bind_config(dir: &Path, addr: SocketAddr, options: &ServerOptions) {
         // The secondary listens on IPv6, so NOTIFY messages come from ::1.
         let _ = writeln!(zone, "{}; }}; allow-notify {{ ::1; }};", primary.ip());
     } else {
-        write_zone_file(&dir.join("demo.zone"));
+        write_zone_file(&dir.join("demo.zone"), options);
         zone += "type primary; update-policy {\n grant site. name www.demo.test. A AAAA;\n \
                  grant site. name _ticket.www.demo.test. TXT;\n};\n";
     }
@@ -218,9 +224,9 @@ zone "demo.test" {{
     std::fs::write(dir.join("named.conf"), config).unwrap();
 }
 
-fn write_knot_config(dir: &Path, addr: SocketAddr) {
+fn write_knot_config(dir: &Path, addr: SocketAddr, options: &ServerOptions) {
     let (path, ip, port) = (dir.display(), addr.ip(), addr.port());
-    write_zone_file(&dir.join("demo.test.zone"));
+    write_zone_file(&dir.join("demo.test.zone"), options);
     std::fs::create_dir(dir.join("db")).unwrap();
     let config = format!(
         "server:
@@ -258,10 +264,10 @@ zone:
 }
 
 /// Also creates the SQLite database, with the schema from the backend's package.
-fn write_powerdns_config(dir: &Path, addr: SocketAddr) {
+fn write_powerdns_config(dir: &Path, addr: SocketAddr, options: &ServerOptions) {
     let (path, ip, port) = (dir.display(), addr.ip(), addr.port());
     let schema = "/usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql";
-    let zone = format!(
+    let mut zone = format!(
         ".read {schema}
 INSERT INTO domains (id, name, type) VALUES (1, 'demo.test', 'NATIVE');
 INSERT INTO records (domain_id, name, type, ttl, content) VALUES
@@ -272,6 +278,10 @@ INSERT INTO tsigkeys (name, algorithm, secret) VALUES
 INSERT INTO domainmetadata (domain_id, kind, content) VALUES (1, 'TSIG-ALLOW-DNSUPDATE', 'site');
 "
     );
+    for [name, kind, data] in options.records {
+        let insert = "INSERT INTO records (domain_id, name, type, ttl, content)";
+        let _ = writeln!(zone, "{insert} VALUES (1, '{name}', '{kind}', 1, '{data}');");
+    }
     std::fs::write(dir.join("zone.sql"), zone).unwrap();
     let output = Command::new("sqlite3")
         .arg("-bail")

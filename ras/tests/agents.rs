@@ -436,6 +436,43 @@ fn dns_name_follows_newest_term_and_survives_stop() {
     oslo("monitor", &[]).assert_exit_reason(OCF_ERR_PERM, &["paris", "term 7"]);
 }
 
+#[test]
+fn dns_monitor_repairs_several_names_and_tolerates_a_dead_primary() {
+    let programs = ["/usr/sbin/named", "/usr/bin/dig", "/usr/bin/nsupdate"];
+    let Some(node) = TestNode::new("dns-repair", &programs) else { return };
+    let _named = start_name_server(&node);
+    let call = |action: &str, names: &'static str, servers: &'static str| {
+        let ip = ("ip", "192.0.2.10 2001:db8::10");
+        let site = [("zone", "demo.test"), ("site", "paris"), ("term", "5"), ip];
+        let params = [&site[..], &[("hostname", names), ("server", servers)]].concat();
+        node.call_agent("dns", action, &params)
+    };
+    let update = |change: &str| {
+        let script = format!("printf 'server 127.0.0.1\\nzone demo.test\\n{change}\\nsend\\n'");
+        node.run_shell(&format!("{script} | nsupdate")).assert_exit_code(OCF_SUCCESS);
+    };
+    let resolve = |question: &str| {
+        let answer = node.run_shell(&format!("dig +short @127.0.0.1 {question}"));
+        answer.assert_exit_code(OCF_SUCCESS).trim().to_owned()
+    };
+    let (one_name, two_names) = ("www.demo.test", "www.demo.test api.demo.test");
+    let (live, dead, both) = ("127.0.0.1", "127.0.0.1:54", "127.0.0.1:54 127.0.0.1");
+
+    call("start", one_name, dead).assert_exit_reason(OCF_ERR_GENERIC, &[dead]);
+    call("start", one_name, both).assert_exit_code(OCF_SUCCESS);
+    call("monitor", one_name, both).assert_exit_reason(OCF_DEGRADED, &[dead]);
+    call("reload-agent", two_names, both).assert_exit_code(OCF_SUCCESS);
+    assert_eq!(resolve("api.demo.test AAAA"), "2001:db8::10");
+
+    update("del www.demo.test A\\ndel _ticket.api.demo.test TXT");
+    call("monitor", two_names, live).assert_exit_code(OCF_SUCCESS);
+    assert_eq!(resolve_service_name(&node), "192.0.2.10");
+    assert!(resolve("_ticket.api.demo.test TXT").contains("term=5 site=paris"));
+
+    update("del api.demo.test\\nadd api.demo.test 1 CNAME ns.demo.test");
+    call("monitor", two_names, live).assert_exit_reason(OCF_DEGRADED, &["has a CNAME"]);
+}
+
 fn assert_passes_ocf_tester(node: &TestNode, agent: &str, options: &str) {
     let path = node.temp_file_path("tierce").join(agent).display().to_string();
     let result = node.run_shell(&format!("ocf-tester -n {agent} {options} {path} 2>&1"));

@@ -5,9 +5,11 @@ use std::path::Path;
 use std::str::FromStr;
 
 use tierce_dns::{
-    DnsError, DnsTerm, FenceRecord, Name, PreparedUpdate, Primary, Settings, Severity, TsigKey,
-    preflight, query_primary, verify_propagation,
+    DnsError, DnsTerm, Name, PreparedUpdate, Primary, ServedRecords, Settings, Severity, TsigKey,
+    fence_record_name, preflight, query_primary, verify_propagation,
 };
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::ResourceAgent;
 use crate::call::{ActionError, AgentCall, Health, OcfCode, Result};
@@ -27,7 +29,9 @@ itself refuses a site with an older grant, so a site that was cut off or paused 
 the new holder's address. BIND, Knot and PowerDNS support this.
 
 Use it after the service in the group that the ticket governs, once per site. A stop leaves the \
-records for the next holder to replace, because resolvers would cache the absence of the name.
+records for the next holder to replace, because resolvers would cache the absence of the name. \
+A monitor restores records that somebody has changed or deleted. If it cannot read or restore \
+them, it reports the resource as degraded, which stops nothing.
 
 When the node freezes, no local action is needed: the next holder writes with a newer term. A \
 start that finds a newer term of another site fails as \"not permitted\". The cluster does not \
@@ -36,11 +40,14 @@ within the records' time to live, or within their resolver's minimum TTL.",
     parameters: &[
         ParameterSpec::new(
             "hostname",
-            "Name of the service",
-            "The full name, for example www.example.org; it must be in the zone.",
+            "Names of the service",
+            "Full names such as www.example.org, separated by spaces. They must be in the zone.",
         )
-        .required(),
-        ParameterSpec::new("zone", "Zone of the name", "For example example.org.").required(),
+        .required()
+        .reloadable(),
+        ParameterSpec::new("zone", "Zone of the name", "For example example.org.")
+            .required()
+            .reloadable(),
         ParameterSpec::new(
             "ip",
             "Addresses at this site",
@@ -50,11 +57,13 @@ within the records' time to live, or within their resolver's minimum TTL.",
         .reloadable(),
         ParameterSpec::new(
             "server",
-            "Primary name server",
+            "Primary name servers",
             "Address of the zone's primary, with a port where it is not 53: 192.0.2.53, \
-             192.0.2.53:5353 or [2001:db8::53]:5353.",
+             192.0.2.53:5353 or [2001:db8::53]:5353. Separate several primaries by spaces. Each of \
+             them gets the update, and a start succeeds if one has accepted it.",
         )
-        .required(),
+        .required()
+        .reloadable(),
         ParameterSpec::new(
             "site",
             "Name of this site",
@@ -77,14 +86,15 @@ within the records' time to live, or within their resolver's minimum TTL.",
             "File with the key of this site",
             "A TSIG key (hmac-sha256) in BIND's format, as tsig-keygen writes it and nsupdate \
              reads it. The file must have mode 600.",
-        ),
+        )
+        .reloadable(),
         TERM_PARAMETER,
         TICKET_PARAMETER,
     ],
     actions: &[
         action_spec("start", 20),
         action_spec("stop", 20),
-        monitor_spec(30, 0, None),
+        monitor_spec(10, 0, None),
         monitor_spec(60, 10, None),
         action_spec("reload-agent", 20),
         action_spec("validate-all", 20),
@@ -92,8 +102,9 @@ within the records' time to live, or within their resolver's minimum TTL.",
     ],
 };
 
-/// The settings exclude the TSIG key, which is read only when it is needed.
-pub(crate) struct DnsAgent(Settings);
+/// Has one entry for each name at each primary. The settings exclude the TSIG key, which is read
+/// only when it is needed.
+pub(crate) struct DnsAgent(Vec<Settings>);
 
 /// The port defaults to 53.
 struct NameServerAddress(SocketAddr);
@@ -111,40 +122,41 @@ impl ResourceAgent for DnsAgent {
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
         const SERVER_FORMAT_HINT: &str = "an address such as 192.0.2.53 or 192.0.2.53:5353";
-        let name = |parameter: &str| {
-            let mut name: Name = call.required_param(parameter, "a DNS name")?;
-            name.set_fqdn(true);
-            Ok::<_, ActionError>(name)
-        };
-        let addrs: Vec<IpAddr> = call.list_param("ip", "an address such as 192.0.2.10")?;
-        if addrs.is_empty() {
-            return Err(call.missing_param_error("ip"));
-        }
+        let mut zone: Name = call.required_param("zone", "a DNS name")?;
+        zone.set_fqdn(true);
+        let names: Vec<Name> = required_list(call, "hostname", "a DNS name")?;
+        let addrs: Vec<IpAddr> = required_list(call, "ip", "an address such as 192.0.2.10")?;
+        let servers: Vec<NameServerAddress> = required_list(call, "server", SERVER_FORMAT_HINT)?;
         let verify: Vec<NameServerAddress> = call.list_param("verify", SERVER_FORMAT_HINT)?;
-        let settings = Settings {
-            primary: Primary::server(
-                call.required_param::<NameServerAddress>("server", SERVER_FORMAT_HINT)?.0,
-                None,
-            ),
-            verify_servers: verify.into_iter().map(|server| server.0).collect(),
-            zone: name("zone")?,
-            name: name("hostname")?,
-            addrs,
-            ttl: call.required_param("ttl", "a number of seconds")?,
-            site: call.required_param("site", "a name of letters, digits, dots and dashes")?,
-        };
-        settings.validate()?;
-        Ok(Self(settings))
+        let mut all = Vec::new();
+        for mut name in names {
+            name.set_fqdn(true);
+            let mut verify_servers: Vec<_> = verify.iter().map(|server| server.0).collect();
+            for server in &servers {
+                let settings = Settings {
+                    primary: Primary::server(server.0, None),
+                    verify_servers: std::mem::take(&mut verify_servers),
+                    zone: zone.clone(),
+                    name: name.clone(),
+                    addrs: addrs.clone(),
+                    ttl: call.required_param("ttl", "a number of seconds")?,
+                    site: call
+                        .required_param("site", "a name of letters, digits, dots and dashes")?,
+                };
+                settings.validate()?;
+                all.push(settings);
+            }
+        }
+        Ok(Self(all))
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
         let term = match cluster::resolve_term(call).await? {
             Some(term) => DnsTerm(term),
-            None => self.term_from_fence_record(
-                query_primary(&self.0, call.deadline).await?.fence.as_ref(),
-            )?,
+            None => self.term_from_fence_records(call).await?,
         };
-        self.write_records(call, term).await?;
+        let results = write_records(self.settings_with_tsig_key(call)?, term, call.deadline).await;
+        self.require_one_primary_per_name(&results)?;
         // All nodes of this site see the same DNS records, so a local file marks the node that
         // started the resource.
         files::write_state_file(&call.state_file_path("term"), &term.to_string())?;
@@ -157,21 +169,38 @@ impl ResourceAgent for DnsAgent {
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         let Some(term) = read_term_saved_at_start(call) else { return Ok(Health::Stopped) };
+        // Failures to read or to repair are only warnings, because a restart of the resource would
+        // not cure them, and could stop the service.
+        let (mut warnings, mut drifted) = (Vec::new(), Vec::new());
+        let all = self.settings_with_tsig_key(call).unwrap_or_else(|error| {
+            warnings.push(error.to_string());
+            self.0.clone()
+        });
         let deadline = call.capped_deadline(DNS_QUERY_TIMEOUT);
-        let mut warnings = Vec::new();
-        match query_primary(&self.0, deadline).await {
-            Ok(served) => self.verify_records(served.fence.as_ref(), &served.addresses, term)?,
-            // An unreachable primary is only a warning, because the secondaries still serve the
-            // name and nothing suggests that its records have changed.
-            Err(error) => warnings.push(error.to_string()),
+        let reads = run_concurrently(all.clone(), move |settings| async move {
+            PreparedUpdate::new(settings)?.read_records(deadline).await
+        });
+        for (settings, read) in all.into_iter().zip(reads.await) {
+            match read {
+                Ok(served) if needs_repair(&settings, &served, term)? => drifted.push(settings),
+                Ok(_) => {}
+                Err(error) => warnings.push(error.to_string()),
+            }
+        }
+        if !drifted.is_empty()
+            && let Err(error) = repair_records(call, drifted, term).await
+        {
+            warnings.push(format!("the records were changed and cannot be restored: {error}"));
         }
         if call.check_level >= 10 {
-            let observations =
-                verify_propagation(&self.0, term, call.capped_deadline(DNS_QUERY_TIMEOUT)).await;
-            warnings.extend(
-                observations.into_iter().filter_map(|s| Some(s.outcome.err()?.to_string())),
-            );
+            let deadline = call.capped_deadline(DNS_QUERY_TIMEOUT);
+            let results = run_concurrently(self.0.clone(), move |settings| async move {
+                verify_propagation(&settings, term, deadline).await
+            });
+            let results = results.await.into_iter().flatten();
+            warnings.extend(results.filter_map(|s| Some(s.outcome.err()?.to_string())));
         }
+        warnings.dedup();
         if warnings.is_empty() {
             return Ok(Health::Running);
         }
@@ -179,8 +208,12 @@ impl ResourceAgent for DnsAgent {
     }
 
     async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
-        let findings = preflight(&self.settings_with_tsig_key(call)?, call.deadline).await;
-        match findings.into_iter().find(|finding| finding.severity == Severity::Error) {
+        let deadline = call.deadline;
+        let findings =
+            run_concurrently(self.settings_with_tsig_key(call)?, move |settings| async move {
+                preflight(&settings, deadline).await
+            });
+        match findings.await.into_iter().flatten().find(|f| f.severity == Severity::Error) {
             Some(f) => {
                 Err(ActionError::generic(format!("{}; {}; {}", f.message, f.effect, f.remedy)))
             }
@@ -188,6 +221,8 @@ impl ResourceAgent for DnsAgent {
         }
     }
 
+    /// Succeeds even if a write fails. A failed reload would restart the service, and the next
+    /// monitor repeats or reports the write anyway.
     async fn reload(&self, call: &AgentCall) -> Result<()> {
         let Some(term) = read_term_saved_at_start(call) else {
             return Err(ActionError::new(
@@ -195,8 +230,18 @@ impl ResourceAgent for DnsAgent {
                 "the resource is not running here; nothing was done",
             ));
         };
-        self.write_records(call, term).await
+        let written =
+            async { repair_records(call, self.settings_with_tsig_key(call)?, term).await };
+        if let Err(error) = written.await {
+            eprintln!("the next monitor repeats the update: {error}");
+        }
+        Ok(())
     }
+}
+
+fn required_list<T: FromStr>(call: &AgentCall, name: &str, expected: &str) -> Result<Vec<T>> {
+    let values = call.list_param(name, expected)?;
+    if values.is_empty() { Err(call.missing_param_error(name)) } else { Ok(values) }
 }
 
 /// Returns `None` if the resource is not started on this node.
@@ -204,61 +249,102 @@ fn read_term_saved_at_start(call: &AgentCall) -> Option<DnsTerm> {
     std::fs::read_to_string(call.state_file_path("term")).ok()?.trim().parse().ok().map(DnsTerm)
 }
 
+/// Returns the results in the order of `all`. A silent server thus delays no other one.
+async fn run_concurrently<F>(all: Vec<Settings>, run: impl Fn(Settings) -> F) -> Vec<F::Output>
+where
+    F: Future<Output: Send + 'static> + Send + 'static,
+{
+    let mut tasks = JoinSet::new();
+    for (index, future) in all.into_iter().map(run).enumerate() {
+        tasks.spawn(async move { (index, future.await) });
+    }
+    let mut results = tasks.join_all().await;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+async fn write_records(
+    all: Vec<Settings>,
+    term: DnsTerm,
+    deadline: Instant,
+) -> Vec<Result<(), DnsError>> {
+    let write = move |settings| async move {
+        PreparedUpdate::new(settings)?.write(term, deadline).await.map(drop)
+    };
+    run_concurrently(all, write).await
+}
+
+/// Writes nothing if the resource's ticket has been revoked, although the stop is still to come.
+async fn repair_records(call: &AgentCall, all: Vec<Settings>, started_term: DnsTerm) -> Result<()> {
+    if let Some(ticket) = call.raw_param("ticket")
+        && !cluster::is_ticket_granted(call, ticket).await?
+    {
+        return Err(ActionError::generic(format!("ticket {ticket} is not granted here")));
+    }
+    let term = cluster::resolve_term(call).await?.map_or(started_term, DnsTerm).max(started_term);
+    let names: Vec<String> = all.iter().map(|settings| settings.name.to_string()).collect();
+    let results = write_records(all, term, call.capped_deadline(DNS_QUERY_TIMEOUT)).await;
+    results.into_iter().collect::<Result<(), _>>()?;
+    eprintln!("the records of {} were written again", names.join(", "));
+    Ok(())
+}
+
+/// Fails if another site has taken the name over.
+fn needs_repair(settings: &Settings, served: &ServedRecords, term: DnsTerm) -> Result<bool> {
+    match &served.fence {
+        Some(fence) if fence.term >= term && fence.site != settings.site => {
+            let record = fence_record_name(&settings.name)?.to_string();
+            Err(DnsError::Superseded { record, term: fence.term, site: fence.site.clone() }.into())
+        }
+        Some(fence) => Ok(!served.is_current(settings, term.max(fence.term))),
+        None => Ok(true),
+    }
+}
+
 impl DnsAgent {
-    fn settings_with_tsig_key(&self, call: &AgentCall) -> Result<Settings> {
+    fn settings_with_tsig_key(&self, call: &AgentCall) -> Result<Vec<Settings>> {
         let key = call
             .raw_param("keyfile")
             .map(|file| TsigKey::from_file(Path::new(file)))
             .transpose()?;
-        let mut settings = self.0.clone();
-        if let Primary::Server(server) = &mut settings.primary {
-            server.tsig_key = key;
+        let mut all = self.0.clone();
+        for settings in &mut all {
+            if let Primary::Server(server) = &mut settings.primary {
+                server.tsig_key.clone_from(&key);
+            }
         }
-        Ok(settings)
+        Ok(all)
     }
 
-    async fn write_records(&self, call: &AgentCall, term: DnsTerm) -> Result<()> {
-        PreparedUpdate::new(self.settings_with_tsig_key(call)?)?.write(term, call.deadline).await?;
-        Ok(())
+    /// Fails if any primary has a newer term, or if all primaries of a name have failed. `results`
+    /// has one entry for each of the agent's settings.
+    fn require_one_primary_per_name<T>(&self, results: &[Result<T, DnsError>]) -> Result<()> {
+        let outcomes = || self.0.iter().map(|settings| &settings.name).zip(results);
+        let errors = outcomes().filter_map(|(name, result)| Some((name, result.as_ref().err()?)));
+        let fatal = errors.filter(|(name, error)| {
+            error.is_superseded() || !outcomes().any(|(other, r)| other == *name && r.is_ok())
+        });
+        match fatal.min_by_key(|(_, error)| !error.is_superseded()) {
+            Some((_, error)) => Err(error.clone().into()),
+            None => Ok(()),
+        }
     }
 
     /// Chooses a term when no ticket or parameter supplies one, so that the site that starts last
-    /// wins. The result is the fence record's term plus one, or the same term if this site wrote
-    /// the record. Two simultaneous starts choose the same term, and the name server accepts only
-    /// one.
-    fn term_from_fence_record(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
-        let next = match fence {
-            None => Some(1),
-            Some(fence) if fence.site == self.0.site => Some(fence.term.0),
-            Some(fence) => fence.term.0.checked_add(1),
-        };
+    /// wins. The result is the highest fence record's term plus one, or the same term if this site
+    /// wrote the record. Two simultaneous starts choose the same term, and the name server accepts
+    /// only one.
+    async fn term_from_fence_records(&self, call: &AgentCall) -> Result<DnsTerm> {
+        let deadline = call.deadline;
+        let reads = run_concurrently(self.0.clone(), move |settings| async move {
+            let fence = query_primary(&settings, deadline).await?.fence;
+            Ok(fence.map_or(Some(1), |f| f.term.0.checked_add(u64::from(f.site != settings.site))))
+        });
+        let reads: Vec<Result<Option<u64>, DnsError>> = reads.await;
+        self.require_one_primary_per_name(&reads)?;
+        let next = reads.into_iter().flatten().try_fold(1, |max, next| Some(next?.max(max)));
         next.map(DnsTerm)
             .ok_or_else(|| ActionError::generic("the fence record has the highest possible term"))
-    }
-
-    /// Fails if another site has taken the name over, or if the addresses or the fence record no
-    /// longer match.
-    fn verify_records(
-        &self,
-        fence: Option<&FenceRecord>,
-        served: &[IpAddr],
-        term: DnsTerm,
-    ) -> Result<()> {
-        let mut expected = self.0.addrs.clone();
-        expected.sort_unstable();
-        expected.dedup();
-        match fence {
-            Some(fence) if fence.term >= term && fence.site != self.0.site => {
-                Err(DnsError::Superseded { term: fence.term, site: fence.site.clone() }.into())
-            }
-            Some(fence) if fence.term >= term && served == expected => Ok(()),
-            _ => Err(ActionError::generic(format!(
-                "{} points to {served:?} and its address or fence records have been modified; \
-                 clients may be sent elsewhere; find who writes to the zone besides the sites, \
-                 then start it again",
-                self.0.name
-            ))),
-        }
     }
 }
 

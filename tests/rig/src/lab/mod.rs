@@ -296,6 +296,9 @@ impl Lab {
                     .machine
                     .path_seen_from_host(path)
                     .is_some_and(|p| UnixStream::connect(p).is_ok()),
+                ReadinessCheck::ServesZone(address) => namespace
+                    .run_inside(|| daemons::dns::serves_zone(*address).unwrap_or(false))
+                    .is_ok_and(|up| up),
                 ReadinessCheck::TcpPort(address) => {
                     namespace.run_inside(|| TcpStream::connect(address).is_ok()).is_ok_and(|up| up)
                 }

@@ -5,7 +5,9 @@
 //! follow by NOTIFY and zone transfer. The TTL is one second, so that clients notice a move.
 
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::time::Duration;
 
 use super::{BootSteps, DaemonSpec, NodeConfigContext, ReadinessCheck};
 use crate::error::Result;
@@ -16,6 +18,8 @@ pub(super) const KNOTD_PATH: &str = "/usr/sbin/knotd";
 pub(super) const UNBOUND_PATH: &str = "/usr/sbin/unbound";
 /// The lab's DNS zone, without the trailing dot of an absolute name.
 pub(super) const ZONE: &str = "lab.test";
+const SOA_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_CODE_MASK: u8 = 0x0f;
 
 impl NodeConfigContext<'_> {
     /// The primary comes first.
@@ -26,8 +30,17 @@ impl NodeConfigContext<'_> {
             .collect()
     }
 
+    fn dns_address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.planned_node().primary_ip(), 53)
+    }
+
+    /// A secondary cannot serve the zone before the routers have a path to its primary, so only its
+    /// port is checked.
     fn dns_readiness_check(&self) -> ReadinessCheck {
-        ReadinessCheck::TcpPort(SocketAddrV4::new(self.planned_node().primary_ip(), 53))
+        match self.dns_primary_ip() {
+            None => ReadinessCheck::ServesZone(self.dns_address()),
+            Some(_) => ReadinessCheck::TcpPort(self.dns_address()),
+        }
     }
 
     /// Returns `None` if this node is the primary itself.
@@ -51,6 +64,24 @@ impl NodeConfigContext<'_> {
         written.map_err(super::RigError::io(format!("writing {path}")))?;
         Ok(path)
     }
+}
+
+/// Returns true if `server` answers a query for the lab zone's SOA with a record.
+pub(in crate::lab) fn serves_zone(server: SocketAddrV4) -> std::io::Result<bool> {
+    // The header has id 1 and one question, which ends with type SOA and class IN.
+    let mut query = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in ZONE.split('.') {
+        query.push(label.len() as u8);
+        query.extend(label.bytes());
+    }
+    query.extend([0, 0, 6, 0, 1]);
+    let mut stream = TcpStream::connect(server)?;
+    stream.set_read_timeout(Some(SOA_QUERY_TIMEOUT))?;
+    stream.write_all(&[&(query.len() as u16).to_be_bytes(), &query[..]].concat())?;
+    let mut response = [0; 10];
+    stream.read_exact(&mut response)?;
+    let [.., flags, _, _, _, answer_count] = response;
+    Ok(flags & RESPONSE_CODE_MASK == 0 && answer_count > 0)
 }
 
 fn format_address_list(addresses: &[Ipv4Addr], terminator: &str) -> String {
@@ -131,5 +162,6 @@ pub(super) fn configure_unbound(context: &NodeConfigContext<'_>) -> Result<BootS
     }
     let file = context.write_config("unbound.conf", &text)?;
     let unbound = DaemonSpec::new("unbound", UNBOUND_PATH, &["-d", "-p", "-c", &file]);
-    Ok(BootSteps::single_daemon(unbound.with_readiness_check(context.dns_readiness_check())))
+    let readiness = ReadinessCheck::TcpPort(context.dns_address());
+    Ok(BootSteps::single_daemon(unbound.with_readiness_check(readiness)))
 }

@@ -4,7 +4,7 @@
 //! to configure a real router or name server.
 
 mod bird;
-mod dns;
+pub(super) mod dns;
 mod frr;
 mod tierce;
 
@@ -22,6 +22,9 @@ use crate::programs::Programs;
 pub(super) enum ReadinessCheck {
     /// The path is resolved in the machine's mount namespace.
     UnixSocket(&'static str),
+    /// The name server at this address answers a query for the zone's SOA. An open port is not
+    /// enough, because BIND answers SERVFAIL until it has loaded the zone.
+    ServesZone(SocketAddrV4),
     TcpPort(SocketAddrV4),
 }
 

@@ -254,8 +254,9 @@ impl Diagnose for DnsError {
                 "check that the primary notifies it (BIND: also-notify, notify-delay 0) and \
                      lets it transfer the zone"
             )),
+            // Status would redact the words that follow "signature:" or "secret".
             Self::SignatureRejected { server, fault } => {
-                Diagnosis::new(format!("{server} did not accept the signature: {fault}"))
+                Diagnosis::new(format!("{server} rejected the signed request: {fault}"))
                     .with_effect("nothing was written")
                     .with_remedy(remedy!("{}", fault.remedy_text()))
             }
@@ -317,7 +318,7 @@ impl std::fmt::Display for TsigFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::UnknownKey => "it does not know the key (BADKEY)",
-            Self::WrongSecret => "the secret differs (BADSIG)",
+            Self::WrongSecret => "its copy of the key differs (BADSIG)",
             Self::ClockSkew => "the clocks differ too much (BADTIME)",
             Self::Unspecified => "no reason given",
             Self::Other => "an unusual TSIG error",

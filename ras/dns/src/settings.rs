@@ -105,7 +105,7 @@ impl Settings {
 
     /// Returns the addresses sorted and without duplicates, as `ServedRecords` has them.
     pub fn sorted_addresses(&self) -> Vec<IpAddr> {
-        BTreeSet::from_iter(self.addrs.iter().copied()).into_iter().collect()
+        self.addrs.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     pub(crate) fn validated_names(&self) -> Result<ValidatedNames, DnsError> {

@@ -2,7 +2,7 @@
 //!
 //! The command queries the name servers directly, with the settings from agent.toml or from the
 //! command line. It needs no daemon. `test` does every step of a failover, including an update,
-//! but changes no record.
+//! but changes no record. If the agent runs, `test` also compares the fence record with the ledger.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -13,8 +13,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
-    CheckResult, DnsEndpoint, DnsError, ServedRecords, Settings, Severity, format_client_delay,
-    preflight, query_primary, query_served_records,
+    CheckResult, DnsEndpoint, DnsError, DnsTerm, ServedRecords, Settings, Severity,
+    format_client_delay, preflight_with_newest_term, query_primary, query_served_records,
 };
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tokio::time::Instant;
@@ -25,7 +25,7 @@ use crate::config::load_config;
 use crate::failure::Failure;
 use crate::format::escape_controls;
 use crate::limits::DEFAULT_DNS_TIMEOUT;
-use crate::local::default_config_path;
+use crate::local::{daemon_client, default_config_path};
 use crate::table::{Cell, Table, Tone};
 
 /// Without a command, `tierce dns` shows all names.
@@ -73,13 +73,15 @@ struct DnsNameSelection {
 /// The DNS settings of one ticket. For a name given with `--name`, `ticket` holds that name.
 pub(crate) struct TicketDnsName {
     pub(crate) ticket: String,
+    /// The settings for the first primary.
     pub(crate) settings: Settings,
+    other_primaries: Vec<Settings>,
 }
 
 pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
     let command = args.command.unwrap_or_else(|| DnsCommand::Show(DnsNameSelection::default()));
     let (DnsCommand::Show(selection) | DnsCommand::Test(selection)) = &command;
-    let names = selection.load_names()?;
+    let (names, config) = selection.load_names()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
         let message = format!("cannot start the async runtime: {e}");
@@ -93,20 +95,31 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
     })?;
     let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_DNS_TIMEOUT);
     if matches!(command, DnsCommand::Test(_)) {
+        let names: Vec<_> = names.into_iter().flat_map(TicketDnsName::split_by_primary).collect();
+        let newest_term = config.and_then(|config| query_newest_term(ctx, &config));
         return run_preflight_checks(ctx, &names, |settings| {
-            runtime.block_on(preflight(settings, Instant::now() + timeout))
+            let deadline = Instant::now() + timeout;
+            runtime.block_on(preflight_with_newest_term(settings, newest_term, deadline))
         });
     }
-    let responses =
-        names.iter().map(|n| runtime.block_on(query_authoritative_servers(&n.settings, timeout)));
+    let responses = names.iter().map(|n| runtime.block_on(query_authoritative_servers(n, timeout)));
     print_records(ctx, &names, &responses.collect::<Vec<_>>())
 }
 
+/// Returns the ledger's index, which no term of this cluster exceeds. `None` unless the agent of
+/// `config` runs and has a majority.
+fn query_newest_term(ctx: &CliContext, config: &Config) -> Option<DnsTerm> {
+    let socket = ctx.globals.socket.clone().unwrap_or_else(|| config.control_socket());
+    let status = daemon_client(ctx).with_socket(socket).fetch_status(false).ok()?;
+    (status.quorate && status.tenant == config.tenant).then_some(DnsTerm(status.applied_index))
+}
+
 impl DnsNameSelection {
-    fn load_names(&self) -> Result<Vec<TicketDnsName>, Failure> {
+    /// Also returns the configuration, unless the options describe the name.
+    fn load_names(&self) -> Result<(Vec<TicketDnsName>, Option<Config>), Failure> {
         if let (Some(server), Some(zone), Some(name)) = (self.server, &self.zone, &self.name) {
             let dns = DnsConfig {
-                server: Some(server),
+                servers: vec![server],
                 route53: None,
                 zone: zone.clone(),
                 name: name.clone(),
@@ -116,7 +129,7 @@ impl DnsNameSelection {
                 verify: self.verify.clone(),
             };
             // The site name is a placeholder, and is never written to a record.
-            return Ok(vec![TicketDnsName::new(name, &dns, "test")?]);
+            return Ok((vec![TicketDnsName::new(name, &dns, "test")?], None));
         }
         let path = &self.config.clone().unwrap_or_else(default_config_path);
         let config = load_config(path)?;
@@ -128,7 +141,7 @@ impl DnsNameSelection {
             .collect();
         match names? {
             none if none.is_empty() => Err(self.no_names_failure(path, &config)),
-            names => Ok(names),
+            names => Ok((names, Some(config))),
         }
     }
 
@@ -153,11 +166,20 @@ impl DnsNameSelection {
 impl TicketDnsName {
     /// Fails if the settings are invalid or the key file cannot be read.
     pub(crate) fn new(ticket: &str, dns: &DnsConfig, site: &str) -> Result<Self, Failure> {
-        let inspect = remedy!("{}; ls -l on the file", Tierce::ConfigCheck);
-        let settings = dns
-            .load_update_settings(site)
-            .map_err(|e| Failure::from_diagnosis(codes::INVALID_FILE, e.diagnose(), inspect))?;
-        Ok(Self { ticket: ticket.to_owned(), settings })
+        let load = |dns: &DnsConfig| {
+            let inspect = remedy!("{}; ls -l on the file", Tierce::ConfigCheck);
+            dns.load_update_settings(site)
+                .map_err(|e| Failure::from_diagnosis(codes::INVALID_FILE, e.diagnose(), inspect))
+        };
+        let other_primaries =
+            dns.split_by_primary().iter().skip(1).map(load).collect::<Result<_, _>>()?;
+        Ok(Self { ticket: ticket.to_owned(), settings: load(dns)?, other_primaries })
+    }
+
+    fn split_by_primary(self) -> impl Iterator<Item = Self> {
+        let Self { ticket, settings, other_primaries } = self;
+        let all = std::iter::once(settings).chain(other_primaries);
+        all.map(move |settings| Self { ticket: ticket.clone(), settings, other_primaries: vec![] })
     }
 }
 
@@ -206,9 +228,10 @@ fn preflight_to_json(name: &TicketDnsName, results: &[CheckResult]) -> Value {
 
 fn format_preflight(name: &TicketDnsName, results: &[CheckResult], colour: bool) -> String {
     let subject = format!("{} ({})", name.ticket, name.settings.name);
+    let primary = name.settings.primary.endpoint();
     let error = results.iter().find(|f| f.severity == Severity::Error);
     let mut out = match error {
-        None => format!("{subject}: a switch can write this name\n\n"),
+        None => format!("{subject}: a switch can write this name at {primary}\n\n"),
         Some(f) => format!(
             "{subject}: a switch can NOT write this name: {}\n\n",
             escape_controls(&f.message)
@@ -241,17 +264,18 @@ fn severity_tone(severity: Severity) -> Tone {
     }
 }
 
-/// One entry per authoritative server, the primary first.
+/// One entry per authoritative server, the first primary first.
 pub(crate) type NameServerResponses = Vec<(DnsEndpoint, Result<ServedRecords, DnsError>)>;
 
-/// Queries the primary and then the `verify` servers. All queries share one deadline.
+/// Queries the primaries and then the `verify` servers. All queries share one deadline.
 pub(crate) async fn query_authoritative_servers(
-    settings: &Settings,
+    TicketDnsName { settings, other_primaries, .. }: &TicketDnsName,
     timeout: Duration,
 ) -> NameServerResponses {
-    let deadline = Instant::now() + timeout;
-    let mut responses =
-        vec![(settings.primary.endpoint(), query_primary(settings, deadline).await)];
+    let (deadline, mut responses) = (Instant::now() + timeout, Vec::new());
+    for settings in std::iter::once(settings).chain(other_primaries) {
+        responses.push((settings.primary.endpoint(), query_primary(settings, deadline).await));
+    }
     for &server in &settings.verify_servers {
         responses.push((server.into(), query_served_records(server, settings, deadline).await));
     }
@@ -306,7 +330,7 @@ fn name_server_row(
         name.settings.name.to_string().into(),
         server.to_string().into(),
     ];
-    let (state, tone) = describe_sync_with_primary(served, primary);
+    let (state, tone) = describe_sync_with_primary(&name.settings, served, primary);
     let served = served.as_ref().ok();
     let fence = served.and_then(|served| served.fence.as_ref());
     let addresses = served.map(|served| served.addresses.iter().map(ToString::to_string));
@@ -318,14 +342,27 @@ fn name_server_row(
     row
 }
 
-/// Compares a server's records with the primary's, and returns the label and colour to display.
+/// Compares a server's records with the first primary's, and with `settings` if this site has
+/// written them. Returns the label and colour to display.
 pub(crate) fn describe_sync_with_primary(
+    settings: &Settings,
     served: &Result<ServedRecords, DnsError>,
     primary: Option<&ServedRecords>,
 ) -> (String, Tone) {
     let (text, tone) = match (served, primary) {
         (Ok(served), Some(primary)) if !served.eq_ignoring_ttl(primary) => ("BEHIND", Tone::Warn),
+        (Ok(ServedRecords { cname: Some(target), .. }), _) => {
+            return (format!("CNAME to {target}"), Tone::Bad);
+        }
         (Ok(ServedRecords { fence: None, .. }), _) => ("no holder yet", Tone::Plain),
+        (Ok(served), _) if served.addresses.is_empty() => ("NO ADDRESS", Tone::Bad),
+        (Ok(ServedRecords { fence: Some(fence), addresses, .. }), _)
+            if fence.site == settings.site
+                && !settings.addrs.is_empty()
+                && *addresses != settings.sorted_addresses() =>
+        {
+            ("WRONG ADDRESS", Tone::Bad)
+        }
         (Ok(_), _) => ("in sync", Tone::Good),
         (Err(error), _) => return (error.to_string(), Tone::Bad),
     };
@@ -341,10 +378,39 @@ fn records_to_json(name: &TicketDnsName, responses: &NameServerResponses) -> Val
                 "term": served.fence.as_ref().map(|fence| fence.term.0),
                 "site": served.fence.as_ref().map(|fence| fence.site.as_str()),
                 "addresses": served.addresses, "ttl": served.ttl,
+                "cname": served.cname.as_ref().map(ToString::to_string),
             }),
             Err(error) => json!({ "server": server.to_string(), "error": error.to_string() }),
         })
         .collect();
     json!({ "ticket": name.ticket, "name": name.settings.name.to_string(),
             "authorities": authorities })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_or_changed_records_are_not_in_sync() {
+        let table = "server = '127.0.0.1:53'\nzone = 't'\nname = 'w.t'\naddresses = ['192.0.2.1']";
+        let dns: DnsConfig = toml::from_str(table).unwrap();
+        let settings = dns.load_update_settings("paris").unwrap();
+        for (site, address, cname, expected) in [
+            ("paris", "192.0.2.1", None, "in sync"),
+            ("rome", "192.0.2.2", None, "in sync"),
+            ("paris", "192.0.2.2", None, "WRONG ADDRESS"),
+            ("rome", "", None, "NO ADDRESS"),
+            ("rome", "", Some("old.t."), "CNAME to old.t."),
+        ] {
+            let served = ServedRecords {
+                fence: format!("v=1 term=7 site={site} nonce={:032}", 0).parse().ok(),
+                addresses: address.parse().into_iter().collect(),
+                ttl: None,
+                cname: cname.map(|name| name.parse().unwrap()),
+            };
+            let state = describe_sync_with_primary(&settings, &Ok(served.clone()), Some(&served));
+            assert_eq!(state.0, expected);
+        }
+    }
 }

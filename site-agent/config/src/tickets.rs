@@ -30,6 +30,7 @@ impl ConfigChecker {
                 hint,
             );
         }
+        self.check_dns_names_are_unique(config);
         if config.tickets.len() > limits::MAX_TICKETS {
             let max = limits::MAX_TICKETS;
             self.report_error("[[ticket]]", "too many tickets", format!("the limit is {max}"));
@@ -297,12 +298,30 @@ impl ConfigChecker {
         }
     }
 
+    /// Two tables for one name at one primary would overwrite each other for ever.
+    fn check_dns_names_are_unique(&mut self, config: &Config) {
+        let mut written = BTreeSet::new();
+        for ticket in &config.tickets {
+            for dns in ticket.dns.iter().flat_map(DnsConfig::split_by_primary) {
+                let name = dns.name.trim_end_matches('.').to_ascii_lowercase();
+                let hosted_zone = dns.route53.as_ref().map(|zone| zone.hosted_zone.clone());
+                if !written.insert((name, dns.update_server(), hosted_zone)) {
+                    self.report_error(
+                        &format!("[[ticket]] {}, dns", ticket.name),
+                        format!("{} is listed twice for {}", dns.name, dns.update_server()),
+                        "give the name one table, with all its IPv4 and IPv6 addresses",
+                    );
+                }
+            }
+        }
+    }
+
     fn check_dns(&mut self, dns: &DnsConfig, site: &str, location: &str) {
         if dns.zone.is_empty() || dns.name.is_empty() || dns.addresses.is_empty() {
             let hint = "set `zone`, `name` and at least one address";
             return self.report_error(location, "the table is incomplete", hint);
         }
-        let is_remote = dns.server.is_some_and(|server| !server.ip().is_loopback());
+        let is_remote = dns.servers.iter().any(|server| !server.ip().is_loopback());
         match dns
             .load_update_settings(site)
             .and_then(|settings| settings.validate().map(|()| settings))
@@ -311,7 +330,7 @@ impl ConfigChecker {
             // tickets that do not need this key.
             Err(DnsError::KeyFile { path, reason }) => self.report_warning(
                 &format!("{location}, key-file"),
-                format!("{path} cannot be used ({reason}): the ticket is not started here"),
+                format!("{path} cannot be used ({reason}): this site cannot update the name"),
                 match dns.route53 {
                     Some(_) => "correct the file; docs/route53.md shows one",
                     None => "correct the file, or make a new key with tsig-keygen NAME",

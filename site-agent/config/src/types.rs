@@ -384,8 +384,11 @@ pub struct AddressConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DnsConfig {
-    /// The primary name server of the zone. Give either this or `route53`.
-    pub server: Option<SocketAddr>,
+    /// The primary name server of the zone, or a list of primaries. Each of them gets every update.
+    /// Give either this or `route53`.
+    #[serde(default, rename = "server", deserialize_with = "one_or_many::deserialize")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub servers: Vec<SocketAddr>,
     /// The zone is at Amazon Route 53.
     pub route53: Option<Route53Config>,
     /// The zone to update.
@@ -400,7 +403,7 @@ pub struct DnsConfig {
     /// credentials file, and the default is the role of the EC2 instance. Other users must not be
     /// able to read the file.
     pub key_file: Option<PathBuf>,
-    /// Other authoritative name servers. Tierce queries them until they serve the new records.
+    /// Other authoritative name servers. Status names one that lacks the current records.
     #[serde(default)]
     pub verify: Vec<SocketAddr>,
 }

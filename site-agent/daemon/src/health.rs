@@ -44,8 +44,8 @@ pub(crate) fn local_ticket_fault(
             let prerequisite = missing.and_then(|m| {
                 m.resource_agent_problem.clone().or_else(|| m.policy_conflict.clone())
             });
-            let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable)?;
-            return Some(Fault::standby_unfit(message));
+            let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable);
+            return message.map(Fault::standby_unfit).or_else(|| status.dns.fault.clone());
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
         RunPhase::Failed => (Cause::StartFailed, reason()),
@@ -73,16 +73,12 @@ pub(crate) fn local_ticket_fault(
                 return Some(Fault::not_running(status.term, idle.clone()));
             }
             let failed = down().next().map(|r| format!("{} has failed", r.id));
-            let (name, needs_dns_update) =
-                (status.dns_error.clone(), status.clients_depend_on_dns_update);
+            if failed.is_none() && unreachable.is_none() && status.dns.fault.is_some() {
+                return status.dns.fault.clone();
+            }
             let worst_first = [
                 (Cause::NotRunning, failed),
                 (Cause::Unreachable, unreachable),
-                (Cause::NameNotWritten, name.clone().filter(|_| needs_dns_update)),
-                (
-                    Cause::PathLost,
-                    name.map(|message| format!("its name was not written: {message}")),
-                ),
                 (Cause::PathLost, status.routes.iter().find_map(describe_down_routers)),
             ];
             worst_first.into_iter().find_map(|(cause, message)| Some((cause, message?)))?

@@ -321,7 +321,7 @@ fn add_ticket_metrics(
             );
         }
     }
-    for (server, matches) in &status.dns_in_sync {
+    for (server, matches) in &status.dns.in_sync {
         page.add_bool_sample(&agent_metrics::DNS_MATCH, &[name, &server.to_string()], *matches);
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct MemberSnapshot {
     pub(crate) leader: Option<MemberName>,
     pub(crate) is_leader: bool,
     pub(crate) registry: Option<Registry>,
+    /// The index of the last ledger entry that this member has applied.
+    pub(crate) applied_index: u64,
     /// The newest membership in this member's log, which may not be committed yet.
     pub(crate) ledger_configuration: Option<Configuration>,
     /// This site's session.
@@ -129,6 +131,7 @@ impl MemberSnapshot {
             live_site_findings: registry.map(live_site_findings).unwrap_or_default(),
             stalled_disks: member.stalled_disks(now),
             fence_votes_cast: member.promises().map_or(0, |p| p.fence_votes().count() as u64),
+            applied_index: registry.map_or(0, |registry| registry.last_applied().0),
             registry: None,
             ledger_configuration: configuration,
         }

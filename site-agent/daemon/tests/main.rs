@@ -9,5 +9,6 @@ mod moves;
 mod protection;
 mod reload;
 mod runner;
+mod runner_dns;
 mod runner_endpoints;
 mod runner_networks;

@@ -14,6 +14,7 @@ use tierce_servers::dns::EmbeddedNameServer;
 use tierce_tests::skip::{has_programs, has_root, has_root_and_programs};
 use tierce_tests::wait::wait_for_async;
 use tierce_ticket::holder::StopReason;
+use tierce_ticket::report::Fault;
 use tokio::time::Instant as TokioInstant;
 
 const ADDRESS_TICKET_TOML: &str = "[[ticket]]\nname = \"web\"\n[ticket.address]\nip \
@@ -294,6 +295,7 @@ fn unreachable_dns_server_does_not_block_start_and_is_retried() {
         let ticket = dns_and_bgp_ticket_toml(server, "127.0.0.1:9".parse().unwrap());
         let fixture = RunnerFixture::new("off", ticket.split("[ticket.bgp]").next().unwrap());
         let mut site = fixture.start_runner();
+        site.spawn_lease_renewal();
         site.start_web_ticket(7);
         site.wait_until_web_started(7).await;
         let status = site
@@ -327,18 +329,19 @@ fn emptied_dns_key_file_is_reported_and_reread() {
         let ticket = format!("{ticket}key-file = '{}'\n", file.path().display());
         let fixture = RunnerFixture::new("off", &ticket);
         let mut site = fixture.start_runner();
+        site.spawn_lease_renewal();
         site.start_web_ticket(7);
         site.wait_until_web_started(7).await;
         std::fs::write(&file, "").unwrap();
-        let is_key_error = |reason: &String| reason.contains("the key file");
-        site.wait_for_web_status("the reason", |r| r.dns_error.as_ref().is_some_and(is_key_error))
+        let is_key_error = |fault: &Fault| fault.reason.contains("the key file");
+        site.wait_for_web_status("the reason", |r| r.dns.fault.as_ref().is_some_and(is_key_error))
             .await;
         std::fs::write(&file, TSIG_KEY).unwrap();
         let key = tierce_dns::TsigKey::parse(TSIG_KEY).unwrap();
         let name_server =
             EmbeddedNameServer::bind_with_tsig(server, &zone, &[], key).await.unwrap();
         tokio::spawn(name_server.serve(std::future::pending()));
-        site.wait_for_web_status("the update", |r| r.dns_error.is_none()).await;
+        site.wait_for_web_status("the update", |r| r.dns.fault.is_none()).await;
     });
 }
 
@@ -352,12 +355,13 @@ fn route53_update_survives_throttling_and_stale_term_stops_service() {
     build_runtime().block_on(async {
         let fixture = RunnerFixture::new("off", &aws.ticket_config_toml());
         let mut site = fixture.start_runner();
+        site.spawn_lease_renewal();
         aws.send_command(&format!("faults{}", " Throttling".repeat(99)));
         site.start_web_ticket(7);
         site.wait_until_web_started(7).await;
-        site.wait_for_web_status("the DNS error", |r| r.dns_error.is_some()).await;
+        site.wait_for_web_status("the DNS error", |r| r.dns.fault.is_some()).await;
         aws.send_command("faults");
-        site.wait_for_web_status("the update", |r| r.dns_error.is_none()).await;
+        site.wait_for_web_status("the update", |r| r.dns.fault.is_none()).await;
         assert_eq!(aws.send_command("get www.demo.test. A"), "192.0.2.10");
         let fence = aws.send_command("get _ticket.www.demo.test. TXT");
         assert!(fence.contains("term=7 "), "{fence}");

@@ -128,7 +128,7 @@ pub mod agent {
         MESSAGES_MALFORMED = Counter "tierce_messages_malformed_total" ["tenant", "site"]
             "Malformed messages received";
         REPAIRS = Counter "tierce_repairs_total" ["tenant", "site", "kind"]
-            "Removed protections that the agent has restored, by kind: gate, drop-in or cgroup";
+            "Settings that the agent has restored, by kind, such as gate, address, name or cgroup";
         HISTORY_ROWS_LOST = Counter "tierce_history_rows_lost_total" ["tenant", "site"]
             "History rows dropped because there was no room for them";
     }

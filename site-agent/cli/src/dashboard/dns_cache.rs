@@ -81,10 +81,10 @@ impl DnsCache {
     pub(super) async fn refresh(&self) {
         let mut rows = Vec::new();
         for name in self.names.iter() {
-            let responses = query_authoritative_servers(&name.settings, DEFAULT_DNS_TIMEOUT).await;
+            let responses = query_authoritative_servers(name, DEFAULT_DNS_TIMEOUT).await;
             let primary = responses.first().and_then(|(_, served)| served.as_ref().ok());
             for (server, served) in &responses {
-                let (state, grade) = describe_sync_with_primary(served, primary);
+                let (state, grade) = describe_sync_with_primary(&name.settings, served, primary);
                 let served = served.as_ref().ok();
                 let fence = served.and_then(|served| served.fence.as_ref());
                 let addresses = served.map(|s| s.addresses.iter().map(ToString::to_string));

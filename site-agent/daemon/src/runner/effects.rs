@@ -1,12 +1,11 @@
-//! Executes the effects of the ticket state machines: resource actions, endpoint changes, DNS
-//! updates and events for the agent.
+//! Executes the effects of the ticket state machines: resource actions, endpoint changes and
+//! events for the agent.
 
 use std::mem::discriminant;
 use std::path::Path;
 use std::time::Duration;
 
 use tierce_cluster::control::HeldLease;
-use tierce_dns::{DnsEndpoint, PropagationResult};
 use tierce_enforcement::runner::{Action, Effect, Input, LifecycleEvent, ResourceActionResult};
 use tierce_executor::{
     self as executor, ActionContext, ActionLogEntry, Outcome, Status, lock_with_timeout,
@@ -18,11 +17,10 @@ use tierce_ticket::time::HolderTime;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::endpoints::{EndpointError, Endpoints};
-use super::event_loop::{ManagedTicket, RunnerTask, TaskResult};
+use super::endpoints::Endpoints;
+use super::event_loop::{RunnerTask, TaskResult};
 use super::limits::{
-    DNS_PROPAGATION_TIMEOUT, DNS_RETRY_INTERVAL, DNS_UPDATE_TIMEOUT, MAX_QUEUED_EVENTS,
-    MAX_QUEUED_HISTORY_LINES, PROCESS_RESCAN_DELAY, ROUTE53_RETRY_TIMEOUT, TICKET_LOCK_TIMEOUT,
+    MAX_QUEUED_EVENTS, MAX_QUEUED_HISTORY_LINES, PROCESS_RESCAN_DELAY, TICKET_LOCK_TIMEOUT,
 };
 use super::settings::{ServiceComponent, emergency_stop_lock_path, ticket_lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
@@ -37,6 +35,7 @@ impl RunnerTask {
         while let Some(index) = self.tickets_with_pending_effects.pop_first() {
             self.apply_pending_settings(now, index);
             self.publish_kernel_lease(index);
+            self.sync_dns_names(index);
             while let Some(effect) = self.tickets[index].state_machine.poll_effect() {
                 self.execute_effect(now, index, effect);
             }
@@ -305,18 +304,13 @@ impl RunnerTask {
     }
 
     fn open_endpoints(&mut self, now: HolderTime, index: usize, operation_id: u64, term: Term) {
-        let preconnect = self.tickets[index].dns_update.preconnect_task.take();
-        self.cancel_dns_update(index);
-        self.tickets[index].dns_update.preconnect_task = preconnect;
         let deadline = self.endpoints_shut_at(index);
         let settings = &self.tickets[index].settings;
         match self.endpoints.open(settings, term, deadline) {
             Ok(()) if !settings.dns.is_empty() => {
                 self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
-                self.tickets[index].dns_update.pending_open_operation_id = Some(operation_id);
-                self.tickets[index].dns_update.term = term;
-                self.spawn_dns_update(index);
+                self.spawn_dns_updates(index, operation_id, term);
             }
             Ok(()) => {
                 self.tickets[index].address_reannounce_times =
@@ -332,164 +326,6 @@ impl RunnerTask {
                 index,
                 Input::EndpointsOpened { operation_id, outcome: Err(e.to_string()) },
             ),
-        }
-    }
-
-    /// While the resources start, connects to the name server and reads the term of the last DNS
-    /// update. Updating the records afterwards then takes only one round trip.
-    fn preconnect_dns(&mut self, index: usize) {
-        let entry = &self.tickets[index];
-        if entry.dns_update.preconnect_task.is_some() || entry.state_machine.are_endpoints_open() {
-            return;
-        }
-        let Some(client) = self.endpoints.prepare_dns_update(&entry.settings) else { return };
-        self.tickets[index].dns_update.preconnect_task = Some(tokio::spawn(async move {
-            // Errors are ignored, because the update itself tries again and reports them.
-            let mut clients = client.await.ok()?;
-            let deadline = Instant::now() + DNS_UPDATE_TIMEOUT;
-            for client in &mut clients {
-                let _ = client.connect_and_read_fence(deadline).await;
-            }
-            Some(clients)
-        }));
-    }
-
-    pub(super) fn spawn_dns_update(&mut self, index: usize) {
-        let term = self.tickets[index].dns_update.term;
-        self.tickets[index].dns_update.retry_at = None;
-        // A key file that cannot be read is reported and retried like any failed update.
-        let Some(new_client) = self.endpoints.prepare_dns_update(&self.tickets[index].settings)
-        else {
-            return;
-        };
-        let preconnect = self.tickets[index].dns_update.preconnect_task.take();
-        let is_retry = self.tickets[index].dns_update.pending_open_operation_id.is_none();
-        let write = async move {
-            let new_clients = new_client.await?;
-            let mut started_at = Instant::now();
-            let clients = match preconnect {
-                Some(preconnect) => preconnect.await.ok().flatten().unwrap_or(new_clients),
-                None => new_clients,
-            };
-            let mut outcomes = Vec::new();
-            for mut client in clients {
-                let needs_long_timeout =
-                    is_retry && client.settings().primary.endpoint() == DnsEndpoint::Route53;
-                let deadline = started_at
-                    + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_UPDATE_TIMEOUT };
-                let outcome = client.write(tierce_dns::DnsTerm(term.0), deadline).await;
-                match outcome.map(|_| client.settings().clone()).map_err(EndpointError::Dns) {
-                    Err(error) if error.is_superseded() => return Err(error),
-                    outcome => outcomes.push(outcome),
-                }
-                started_at = Instant::now();
-            }
-            outcomes.into_iter().collect()
-        };
-        let task = self.tasks.spawn(async move {
-            let outcome = write.await;
-            TaskResult::DnsUpdated { ticket_index: index, term, outcome }
-        });
-        self.tickets[index].dns_update.update_task = Some(task);
-    }
-
-    pub(super) fn handle_dns_update_result(
-        &mut self,
-        now: HolderTime,
-        index: usize,
-        term: Term,
-        outcome: Result<Vec<tierce_dns::Settings>, EndpointError>,
-    ) {
-        let ManagedTicket { dns_update: update, settings: config, .. } = &mut self.tickets[index];
-        if update.update_task.is_none() || update.term != term {
-            return; // the result of a cancelled or superseded update
-        }
-        update.update_task = None;
-        update
-            .in_sync_by_server
-            .extend(config.dns.iter().map(|dns| (dns.update_server(), outcome.is_ok())));
-        let opening = update.pending_open_operation_id.take();
-        update.last_error = outcome.as_ref().err().map(ToString::to_string);
-        if let Some(reason) = &update.last_error {
-            tracing::warn!(ticket = config.name, reason, "DNS update failed");
-        } else {
-            tracing::info!(ticket = config.name, "DNS records updated");
-        }
-        let message = match &outcome {
-            Ok(_) => "DNS updated".to_owned(),
-            Err(error) => format!("DNS update failed: {error}"),
-        };
-        match (outcome, opening) {
-            (Err(failure), Some(operation_id)) if failure.is_superseded() => {
-                self.step_state_machine(
-                    now,
-                    index,
-                    Input::EndpointsOpened { operation_id, outcome: Err(failure.to_string()) },
-                );
-            }
-            (Err(failure), None) if failure.is_superseded() => {
-                self.step_state_machine(now, index, Input::AbandonStart(failure.to_string()));
-            }
-            (outcome, opening) => {
-                // An unreachable name server must not keep the service down, so retry in the
-                // background.
-                update.retry_at = outcome.is_err().then(|| now + DNS_RETRY_INTERVAL);
-                for settings in outcome.unwrap_or_default() {
-                    self.spawn_dns_verification(index, term, settings);
-                }
-                if let Some(operation_id) = opening {
-                    self.step_state_machine(
-                        now,
-                        index,
-                        Input::EndpointsOpened { operation_id, outcome: Ok(()) },
-                    );
-                }
-                self.tickets_with_pending_effects.insert(index);
-            }
-        }
-        self.queue_history_line(index, None, &message);
-    }
-
-    /// Polls the other authoritative servers after the primary has accepted the update. The result
-    /// is only reported, and does not affect the service.
-    fn spawn_dns_verification(&mut self, index: usize, term: Term, settings: tierce_dns::Settings) {
-        if settings.verify_servers.is_empty() {
-            return;
-        }
-        self.tasks.spawn(async move {
-            let deadline =
-                Instant::now() + DNS_PROPAGATION_TIMEOUT + settings.primary.propagation_delay();
-            let observations =
-                tierce_dns::verify_propagation(&settings, tierce_dns::DnsTerm(term.0), deadline)
-                    .await;
-            TaskResult::DnsVerified { ticket_index: index, term, observations }
-        });
-    }
-
-    pub(super) fn handle_dns_verification(
-        &mut self,
-        index: usize,
-        term: Term,
-        observations: &[PropagationResult],
-    ) {
-        let update = &mut self.tickets[index].dns_update;
-        if update.term == term {
-            update.in_sync_by_server.extend(
-                observations
-                    .iter()
-                    .map(|observation| (observation.server.into(), observation.outcome.is_ok())),
-            );
-        }
-        let lines: Vec<String> = observations.iter().map(ToString::to_string).collect();
-        let ticket = &self.tickets[index].settings.name;
-        tracing::info!(ticket, result = lines.join(", "), "DNS propagation checked");
-        self.queue_history_line(index, None, &format!("DNS propagation: {}", lines.join(", ")));
-    }
-
-    pub(super) fn cancel_dns_update(&mut self, index: usize) {
-        let update = std::mem::take(&mut self.tickets[index].dns_update);
-        if let Some(task) = update.update_task {
-            task.abort();
         }
     }
 

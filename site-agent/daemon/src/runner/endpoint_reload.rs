@@ -122,7 +122,7 @@ impl RunnerTask {
         // Another ticket may have taken over an address that was just removed.
         self.renew_endpoints();
         match result {
-            Ok(()) => self.complete_endpoint_reload(now, index, &retired),
+            Ok(()) => self.complete_endpoint_reload(now, index),
             Err(error) => {
                 let message =
                     format!("the new addresses, routes and names cannot be used: {error}");
@@ -132,7 +132,7 @@ impl RunnerTask {
         }
     }
 
-    fn complete_endpoint_reload(&mut self, now: HolderTime, index: usize, old: &TicketSettings) {
+    fn complete_endpoint_reload(&mut self, now: HolderTime, index: usize) {
         let entry = &mut self.tickets[index];
         let requires_guard = entry.pending_settings.as_ref().is_some_and(|s| s.plan.requires_guard);
         entry.configured_settings.copy_endpoints_from(&entry.settings);
@@ -144,12 +144,6 @@ impl RunnerTask {
         entry.pending_settings.take_if(|pending| *pending == entry.configured_settings);
         entry.address_reannounce_times = Endpoints::reannounce_times(&entry.settings, now);
         tracing::info!(ticket = entry.settings.name, "new endpoints applied");
-        if old.plan.has_endpoints && entry.settings.dns != old.dns {
-            let term = entry.state_machine.term();
-            self.cancel_dns_update(index);
-            self.tickets[index].dns_update.term = term;
-            self.spawn_dns_update(index);
-        }
         self.queue_history_line(index, None, "new addresses, routes and names are in force");
         self.step_state_machine(now, index, Input::Tick);
     }

@@ -1,4 +1,4 @@
-//! Opens and shuts a ticket's endpoints: kernel gate, service address, routes and DNS records.
+//! Opens and shuts a ticket's endpoints: kernel gate, service address and routes.
 //!
 //! The gate and the address are opened first and shut last. They are this node's own data plane,
 //! and take effect regardless of stale routes and caches (the first rule in switchover.md). Routes
@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use tierce_api::control::RouteView;
 use tierce_config::GateMode;
-use tierce_config::{AddressConfig, Config, DnsConfig};
-use tierce_dns::PreparedUpdate;
+use tierce_config::{AddressConfig, Config};
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, Link, VipError, VipManager};
 use tierce_gate::{Deadline, Gate, GateError, IntentStore, flush_conntrack};
 use tierce_ticket::ids::Term;
@@ -38,8 +37,6 @@ pub(crate) enum EndpointError {
     Address(#[from] VipError),
     #[error(transparent)]
     Route(#[from] crate::routes::RouteUpdateError),
-    #[error(transparent)]
-    Dns(#[from] tierce_dns::DnsError),
     /// The gate or the sockets for managing addresses could not be opened. The string is the cause.
     #[error("{0}")]
     Unavailable(String),
@@ -51,15 +48,6 @@ pub(crate) enum EndpointError {
     AddressSocketsNotOpen,
 }
 
-impl EndpointError {
-    /// Returns true if another holder has written the DNS records under the same or a newer term.
-    /// This site must then not serve.
-    pub(super) fn is_superseded(&self) -> bool {
-        use tierce_dns::DnsError::{Superseded, TermConflict};
-        matches!(self, Self::Dns(Superseded { .. } | TermConflict { .. }))
-    }
-}
-
 enum LazyHandle<T> {
     Unopened,
     Ready(T),
@@ -68,7 +56,6 @@ enum LazyHandle<T> {
 
 /// The kernel handles and router sessions that the endpoints of all tickets share.
 pub(crate) struct Endpoints {
-    site: String,
     gate: LazyHandle<Gate>,
     gate_intents: IntentStore,
     vip_manager: LazyHandle<VipManager>,
@@ -84,7 +71,6 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            site: config.site.clone(),
             gate_intents: IntentStore::new(&config.runtime_dir()),
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
@@ -127,9 +113,6 @@ impl Endpoints {
             if let Err(reason) = self.route_announcers.start_announcer(route) {
                 start_blocker = start_blocker.or(Some(format!("route: {reason}")));
             }
-        }
-        if let Err(reason) = build_dns_updates(&settings.dns, &self.site) {
-            start_blocker = start_blocker.or(Some(format!("dns: {reason}")));
         }
         start_blocker
     }
@@ -412,19 +395,6 @@ impl Endpoints {
         lines
     }
 
-    /// Returns `None` if the ticket has no `[ticket.dns]`. The future reads the key file on another
-    /// thread, because the disk may be busy.
-    pub(crate) fn prepare_dns_update(
-        &self,
-        settings: &TicketSettings,
-    ) -> Option<impl Future<Output = Result<Vec<PreparedUpdate>, EndpointError>> + use<>> {
-        let (dns, site) = (settings.dns.clone(), self.site.clone());
-        (!dns.is_empty()).then_some(async move {
-            let prepared = tokio::task::spawn_blocking(move || build_dns_updates(&dns, &site));
-            prepared.await.map_err(|error| EndpointError::Unavailable(error.to_string()))?
-        })
-    }
-
     /// Tells the reconciler which of the addresses that Tierce sets would answer at a standby.
     pub(super) fn watch_ungated_addresses<'a>(
         &self,
@@ -475,13 +445,4 @@ pub(super) fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bo
 
 pub(super) fn prefix_length(address: &AddressConfig) -> u8 {
     address.prefix_len.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
-}
-
-fn build_dns_updates(
-    names: &[DnsConfig],
-    site: &str,
-) -> Result<Vec<PreparedUpdate>, EndpointError> {
-    let build =
-        |dns: &DnsConfig| Ok(dns.load_update_settings(site).and_then(PreparedUpdate::new)?);
-    names.iter().map(build).collect()
 }

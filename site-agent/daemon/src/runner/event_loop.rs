@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tierce_config::TicketConfig;
-use tierce_dns::{PreparedUpdate, PropagationResult};
+use tierce_dns::PropagationResult;
 use tierce_enforcement::runner::{Input, ResourceActionResult, TicketStateMachine};
 use tierce_executor::Executor;
 use tierce_guard_client::{GuardLink, GuardLinkEvent, KernelLeases};
@@ -23,11 +23,12 @@ use tierce_ticket::message::Readiness;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use super::clock;
+use super::dns::{DnsNames, DnsUpdateState, NameRepairTarget, NameSpec, UpdateResult};
 use super::endpoint_reload::EndpointReload;
-use super::endpoints::{EndpointError, Endpoints};
+use super::endpoints::Endpoints;
 use super::guard;
 use super::last_lease::{self, LeaseDeadlineFile, startup_grace_deadline};
 use super::limits::{MAX_CONCURRENT_HANDLERS, MAX_CONCURRENT_STOPS};
@@ -78,21 +79,6 @@ impl ManagedTicket {
     }
 }
 
-#[derive(Default)]
-pub(super) struct DnsUpdateState {
-    /// Connects to the name server while the resources start.
-    pub(super) preconnect_task: Option<JoinHandle<Option<Vec<PreparedUpdate>>>>,
-    pub(super) update_task: Option<AbortHandle>,
-    pub(super) term: Term,
-    /// The operation id of the `Effect::OpenEndpoints` that is waiting for the first DNS update
-    /// attempt.
-    pub(super) pending_open_operation_id: Option<u64>,
-    pub(super) retry_at: Option<HolderTime>,
-    pub(super) last_error: Option<String>,
-    /// For each name server, true if it had this site's records at the last update or query.
-    pub(super) in_sync_by_server: BTreeMap<tierce_dns::DnsEndpoint, bool>,
-}
-
 /// A ticket with nothing to run at this site. It needs no state machine, and starts and stops
 /// instantly.
 #[derive(Clone, Copy, Debug, Default)]
@@ -115,13 +101,12 @@ pub(super) enum TaskResult {
     },
     DnsUpdated {
         ticket_index: usize,
+        operation_id: u64,
         term: Term,
-        /// The settings with which the update has succeeded.
-        outcome: Result<Vec<tierce_dns::Settings>, EndpointError>,
+        results: Vec<(NameSpec, UpdateResult)>,
     },
     DnsVerified {
         ticket_index: usize,
-        term: Term,
         observations: Vec<PropagationResult>,
     },
     /// Newly started daemons have had time to move to their own process groups.
@@ -176,6 +161,7 @@ pub(super) struct RunnerTask {
     pub(super) kernel_leases: KernelLeases,
     pub(super) endpoints: Endpoints,
     pub(super) reconciler: Reconciler,
+    pub(super) dns_names: DnsNames,
     /// True while the reconciler has yet to receive the systemd units of the current settings.
     pub(super) are_reconciler_units_stale: bool,
     pub(super) lease_file: LeaseDeadlineFile,
@@ -215,8 +201,11 @@ impl RunnerTask {
         let endpoints = Endpoints::new(config);
         let mut reconciler = super::reconcile::build_reconciler(&executor, &*backend);
         reconciler.spawn_repair_task(endpoints.address_repair.clone());
+        let dns_names = DnsNames::default();
+        reconciler.spawn_repair_task(NameRepairTarget::new(dns_names.clone()));
         Self {
             reconciler,
+            dns_names,
             are_reconciler_units_stale: true,
             backend,
             site_monitor: monitor,
@@ -557,11 +546,11 @@ impl RunnerTask {
                 self.tickets_with_pending_effects.insert(ticket_index);
                 self.report_readiness();
             }
-            TaskResult::DnsUpdated { ticket_index, term, outcome } => {
-                self.handle_dns_update_result(now, ticket_index, term, outcome);
+            TaskResult::DnsUpdated { ticket_index, operation_id, term, results } => {
+                self.handle_dns_updates(now, ticket_index, operation_id, term, results);
             }
-            TaskResult::DnsVerified { ticket_index, term, observations } => {
-                self.handle_dns_verification(ticket_index, term, &observations);
+            TaskResult::DnsVerified { ticket_index, observations } => {
+                self.report_dns_propagation(ticket_index, &observations);
             }
             TaskResult::ProcessRescanDue { ticket_index } => {
                 self.tickets_awaiting_process_scan

@@ -33,13 +33,29 @@ pub const DEFAULT_HANDLER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time for one attempt to write the DNS records; the start does not wait longer for it.
 pub const DNS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit for retries of a Route 53 update. It is longer than [`DNS_UPDATE_TIMEOUT`],
+/// The time limit for retries and checks at Route 53. It is longer than [`DNS_UPDATE_TIMEOUT`],
 /// because a distant or throttled API may never answer the update's three requests in that time,
 /// and because no start waits for a retry.
 pub const ROUTE53_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-/// A failed DNS update is repeated after this long, for as long as the ticket is held.
+/// The time limit for retries and checks at a name server.
+pub const DNS_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A failed DNS update is repeated after this long, for as long as the ticket is held. So is a
+/// check whose result differs from what status says.
 pub const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How long to poll the other authoritative servers for new records. Notified secondaries follow
+/// How often a holder reads a name back, and a standby tests it. Both use one interval, so that a
+/// standby knows of a shared fault about when the holder looks for a better site.
+pub const DNS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Checks must fail for this long before status reports them. A name server restarts faster.
+pub const DNS_FAILURE_GRACE: Duration = Duration::from_secs(4);
+pub const MAX_CONCURRENT_DNS_CHECKS: usize = 64;
+/// Replaces [`DNS_CHECK_INTERVAL`], because AWS allows an account only five requests a second.
+pub const ROUTE53_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The least time between two checks at Route 53. A check has two requests, so a site uses a fifth
+/// of the account's rate at most, however many names it has.
+pub const ROUTE53_CHECK_SPACING: Duration = Duration::from_secs(2);
+/// How often a standby tests its permission to write. Each test is an error in CloudTrail.
+pub const ROUTE53_WRITE_TEST_INTERVAL: Duration = Duration::from_mins(5);
+/// How long the other authoritative servers may lack new records. Notified secondaries follow
 /// within 5 s, even if their primary batches notifications.
 pub const DNS_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -11,11 +11,12 @@
 //! | `readiness` | schedules handlers and combines their results (no I/O) |
 //! | `crash_loop` | detects cluster resources that fail after every restart (no I/O) |
 //! | `event_loop` | feeds commands, task results and time into the state machines |
-//! | `effects` | executes their effects: actions, endpoints, DNS updates and events |
+//! | `effects` | executes their effects: actions, endpoints and events |
 //! | `periodic` | timers, lease renewals, liveness probes, readiness reports and views |
 //! | `protection` | assesses what would terminate each resource if its stop failed |
 //! | `guard` | converts settings and ids for the link to the node guard (L2) |
-//! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
+//! | `endpoints` | kernel gate and address (L1), routes (L3, L4) |
+//! | `dns` | writes, repairs and tests DNS names (L4) |
 //! | `reconcile` | connects the reconciler, which restores gates, drop-ins and egress rules |
 //! | `site_monitor` | compares the backend's observations with the desired state |
 //! | `adoption` | keeps addresses and followers alive while a restarted agent takes over |
@@ -32,6 +33,7 @@ mod address_refresher;
 mod address_repair;
 mod adoption;
 mod crash_loop;
+mod dns;
 mod effects;
 mod endpoint_reload;
 mod endpoints;
@@ -56,6 +58,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub use self::dns::DnsStatus;
 use tierce_api::control::{ResourceView, RouteView};
 use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
@@ -235,11 +238,7 @@ pub struct LocalTicketStatus {
     /// Reloaded resources or endpoints wait for the next stop.
     pub has_pending_settings: bool,
     pub routes: Vec<RouteView>,
-    /// For each name server, true if it had this site's records at the last update or query.
-    pub dns_in_sync: BTreeMap<tierce_dns::DnsEndpoint, bool>,
-    pub dns_error: Option<String>,
-    /// The DNS name has different addresses at each site, so clients depend on the update.
-    pub clients_depend_on_dns_update: bool,
+    pub dns: DnsStatus,
 }
 
 impl LocalTicketStatus {

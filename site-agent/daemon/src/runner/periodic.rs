@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_api::control::{ResourceState, ResourceView};
+use tierce_api::finding::Cause;
 use tierce_cluster::control::HeldLease;
 use tierce_enforcement::runner::{Action, Input, ResourceRunState, TrackedResource};
 use tierce_executor::tag;
@@ -35,6 +36,7 @@ impl RunnerTask {
             self.spawn_liveness_probe();
         }
         self.spawn_process_scan();
+        self.handle_late_dns_updates(now);
         self.poll_cluster(now);
     }
 
@@ -61,19 +63,13 @@ impl RunnerTask {
         {
             self.endpoints.announce_address(&self.tickets[index].settings);
         }
-        if self.tickets[index].dns_update.retry_at.is_some_and(|at| now >= at) {
-            self.spawn_dns_update(index);
-        }
         self.step_state_machine(now, index, Input::Tick);
     }
 
     pub(super) fn reschedule_timer(&mut self, index: usize) {
         let entry = &mut self.tickets[index];
-        let deadlines = [
-            entry.state_machine.poll_deadline(),
-            entry.readiness_checks.poll_deadline(),
-            entry.dns_update.retry_at,
-        ];
+        let deadlines =
+            [entry.state_machine.poll_deadline(), entry.readiness_checks.poll_deadline()];
         let next = deadlines
             .into_iter()
             .flatten()
@@ -127,6 +123,7 @@ impl RunnerTask {
     }
 
     pub(super) fn renew_endpoints(&mut self) {
+        self.renew_dns_write_deadlines();
         let open: Vec<(usize, HolderTime)> = (0..self.tickets.len())
             .filter(|index| !self.tickets[*index].settings.addresses.is_empty())
             .filter(|index| {
@@ -346,6 +343,7 @@ impl RunnerTask {
         all_findings.extend(self.removed_resource_findings());
         all_findings.extend(self.tickets.iter().filter_map(ManagedTicket::endpoint_reload_finding));
         self.add_uncontained_findings(&mut all_findings);
+        all_findings.extend(self.dns_names.findings());
         all_findings.extend(self.reconciler.failed_repair_findings().cloned());
         all_findings
             .extend(super::guard::replaced_program_finding(self.guard.runs_replaced_program()));
@@ -430,9 +428,7 @@ impl RunnerTask {
                 .as_ref()
                 .is_some_and(|new| !new.has_same_service(&entry.configured_settings)),
             routes: self.endpoints.route_views(&entry.settings),
-            dns_in_sync: entry.dns_update.in_sync_by_server.clone(),
-            dns_error: entry.dns_update.last_error.clone(),
-            clients_depend_on_dns_update: entry.settings.clients_depend_on_dns_update(),
+            dns: self.dns_names.status(index),
         }
     }
 
@@ -498,9 +494,9 @@ impl RunnerTask {
             lines.push("no L2 guard: it is off".to_owned());
         }
         lines.extend(self.site_monitor.describe_follower_guards());
-        lines.extend(
-            entry.dns_update.last_error.as_ref().map(|reason| format!("no L4 (DNS): {reason}")),
-        );
+        let unwritten = self.dns_names.status(index).fault;
+        let unwritten = unwritten.filter(|fault| fault.cause == Cause::NameNotWritten);
+        lines.extend(unwritten.map(|fault| format!("no L4 (DNS): {}", fault.reason)));
         lines
     }
 }

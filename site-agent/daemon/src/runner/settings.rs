@@ -101,13 +101,6 @@ impl TicketSettings {
             && self.lease_loss_action == other.lease_loss_action
     }
 
-    /// Returns false if the DNS names resolve only to service addresses, which move with the
-    /// ticket.
-    pub(crate) fn clients_depend_on_dns_update(&self) -> bool {
-        let is_floating = |ip: &_| self.addresses.iter().any(|address| address.ip == *ip);
-        self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| !is_floating(ip))
-    }
-
     /// Returns true if a component that starts before `resource_index` mounts a file system. A
     /// standby does not have that mount, so it may lack the later resource's files.
     pub(crate) fn starts_after_mount(&self, resource_index: usize) -> bool {

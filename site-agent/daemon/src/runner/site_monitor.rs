@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_api::finding::Finding;
+use tierce_cluster::observation::dns::DnsParameters;
 use tierce_cluster::observation::node_log_remedy;
 use tierce_config::Config;
 use tierce_enforcement::runner::Input;
@@ -160,6 +161,12 @@ impl SiteMonitor {
         self.observation.inventories.get(ticket)
     }
 
+    /// Empty at a follower, because only the active agent reports for the site.
+    pub(super) fn dns_resources(&self, ticket: &str) -> &[DnsParameters] {
+        let resources = self.observation.dns_resources.get(ticket);
+        resources.filter(|_| self.backend.agent_role() != AgentRole::Follower).map_or(&[], |r| r)
+    }
+
     pub(super) fn samba_servers(&self) -> &BTreeMap<String, crate::samba::SambaPaths> {
         &self.observation.samba_servers
     }
@@ -308,6 +315,9 @@ impl RunnerTask {
                 repairs.retain(|event| !self.site_monitor.observation.repairs.contains(event));
                 if !repairs.is_empty() {
                     self.queue_event(super::RunnerEvent::ReconcilerReported(repairs));
+                }
+                if observation.dns_resources != self.site_monitor.observation.dns_resources {
+                    self.tickets_with_pending_effects.extend(0..self.tickets.len());
                 }
                 (self.site_monitor.observation, self.site_monitor.observed_at) =
                     (observation, self.site_monitor.poll_started_at);

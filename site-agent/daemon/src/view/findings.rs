@@ -307,7 +307,8 @@ impl AgentSnapshot {
     fn fault_finding(&self, ticket: &Ticket, site: &MemberName, fault: &Fault) -> Finding {
         let (name, reason) = (&ticket.name, &fault.reason);
         let inspect = remedy!("at {site}: {}", Tierce::TicketsShow(&name));
-        let repair = remedy!("repair it; {inspect}");
+        let advice = fault.remedy.as_ref().map(|remedy| remedy!("at {site}: {remedy}"));
+        let repair = advice.unwrap_or_else(|| remedy!("repair it; {inspect}"));
         let move_or = |otherwise: Remedy| match self.best_takeover_site(ticket) {
             Some(to) => remedy!("repair it, or: {}", Tierce::TicketsMove(&name, &to)),
             None => otherwise,
@@ -344,15 +345,11 @@ impl AgentSnapshot {
                 format!("clients cannot reach {name} at {site}: {reason}"),
                 move_or(repair),
             ),
-            Cause::NameNotWritten => {
-                let remedy =
-                    remedy!("repair the name server; at {site}: {}", Tierce::DnsShow(&name));
-                (
-                    Critical,
-                    format!("the DNS name of {name} does not point to {site}: {reason}"),
-                    remedy,
-                )
-            }
+            Cause::NameNotWritten => (
+                Critical,
+                format!("the DNS name of {name} does not point to {site}: {reason}"),
+                repair,
+            ),
             Cause::Starting => (
                 Critical,
                 format!("{name} is starting at {site} and waits for {reason}"),

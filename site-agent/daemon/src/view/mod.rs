@@ -122,11 +122,12 @@ impl AgentSnapshot {
         let certificate_remaining =
             certificate.map(|c| c.remaining_lifetime(std::time::SystemTime::now()));
         let state = shared.state();
+        // Without a majority, this member's ledger may lag behind the holder's fence record.
+        let applied_index = member_state.is_quorate().then_some(member_state.applied_index);
         let faults = runner.tickets.iter().filter_map(|(name, status)| {
-            Some((
-                name.clone(),
-                crate::health::local_ticket_fault(status, state.missing_prerequisites.get(name))?,
-            ))
+            let fault =
+                crate::health::local_ticket_fault(status, state.missing_prerequisites.get(name));
+            Some((name.clone(), fault.or_else(|| status.dns.foreign_fence_fault(applied_index?))?))
         });
         let local = LocalAgentState {
             ticket_faults: faults.collect(),

@@ -93,6 +93,7 @@ impl ViewFixture {
             cluster_and_member_id: Some((ClusterId([1; 16]), MemberId(1))),
             leader: Some(member_name("zurich")),
             is_leader: false,
+            applied_index: 0,
             registry: Some(Registry::new(configuration.clone().with_simulated_keys())),
             ledger_configuration: Some(configuration),
             session: Some(SessionId(2)),
@@ -378,9 +379,9 @@ fn holder_fault_gives_same_findings_at_every_site() {
         (|r| r.resources.push(ResourceView::default()), Critical, Cause::NotRunning),
         (|r| set_router_states(r, [false, false]), Critical, Cause::Unreachable),
         (|r| set_router_states(r, [true, false]), Degraded, Cause::PathLost),
-        (|r| r.dns_error = Some("refused".into()), Degraded, Cause::PathLost),
+        (|r| r.dns.fault = Some(name_fault(r, Cause::PathLost)), Degraded, Cause::PathLost),
         (
-            |r| (r.dns_error, r.clients_depend_on_dns_update) = (Some("refused".into()), true),
+            |r| r.dns.fault = Some(name_fault(r, Cause::NameNotWritten)),
             Critical,
             Cause::NameNotWritten,
         ),
@@ -641,4 +642,8 @@ fn member_out_of_service_names_its_way_back() {
         let remedy = fixture.snapshot.status_view().remedy;
         assert!(remedy.ends_with(command), "{remedy}");
     }
+}
+
+fn name_fault(status: &LocalTicketStatus, cause: Cause) -> Fault {
+    Fault::new(status.term, cause, "refused".to_owned())
 }

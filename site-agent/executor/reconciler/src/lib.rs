@@ -51,6 +51,8 @@ pub struct Repair {
 pub enum RepairSubject {
     Gate(std::net::IpAddr),
     Address(std::net::IpAddr),
+    /// Holds the DNS name.
+    Name(String),
     /// Holds the unit name.
     DropIn(String),
     /// Holds the resource id, and the part of its containment that was restored.
@@ -62,6 +64,7 @@ impl fmt::Display for Repair {
         match &self.subject {
             RepairSubject::Gate(address) => write!(f, "the gate of {address}"),
             RepairSubject::Address(address) => write!(f, "the service address {address}"),
+            RepairSubject::Name(name) => write!(f, "the DNS name {name}"),
             RepairSubject::DropIn(unit) => write!(f, "the drop-in of {unit}"),
             RepairSubject::Cgroup(resource, part) => write!(f, "the {part} of {resource}"),
         }?;

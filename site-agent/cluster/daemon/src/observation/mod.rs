@@ -1,5 +1,6 @@
 //! Derives the state of each ticket's service from a site's CIB, as input for the site's agent.
 
+pub mod dns;
 pub mod operations;
 pub mod primary;
 pub mod samba;
@@ -46,6 +47,9 @@ pub struct SiteObservation {
     pub primary_counts: BTreeMap<String, usize>,
     /// The Samba server of each ticket that has one.
     pub samba_servers: BTreeMap<String, samba::SambaPaths>,
+    /// The `ocf:tierce:dns` resources of each ticket that has any.
+    #[serde(default)]
+    pub dns_resources: BTreeMap<String, Vec<dns::DnsParameters>>,
     /// The nodes that are up and not on standby. Empty at a Pacemaker site.
     pub nodes_in_service: Vec<String>,
     /// The nodes that are up. Filled only at a Pacemaker site.
@@ -109,6 +113,7 @@ pub(crate) fn observe_site(
         identifiers: names,
         primary_counts: primaries,
         samba_servers: samba,
+        dns_resources: dns::dns_resources_by_ticket(&doc),
         nodes_in_service: in_service,
         repairs: repairs::read_repair_events(&doc),
         inventories,

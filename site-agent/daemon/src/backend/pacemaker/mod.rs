@@ -564,6 +564,7 @@ async fn read_cluster_and_record_dependents(
             inventories: resource_inventories_by_ticket(doc, ClusterManager::Pacemaker),
             findings: cluster_findings,
             identifiers: findings::non_secret_identifiers(doc),
+            dns_resources: tierce_cluster::observation::dns::dns_resources_by_ticket(doc),
             online_nodes: online,
             operation_results,
             local_node: Some(node),

@@ -239,15 +239,18 @@ fn bgp_route_carries_term_as_med_until_keeper_exits() {
     bgp("stop", &[]).assert_exit_code(OCF_SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
 
-    // A clone stands by first, and takes over with a better metric.
+    // A clone stands by first. It announces a standby route only on request.
     let clone = ("CRM_meta_promoted_max", "1");
     bgp("start", &[clone]).assert_exit_code(OCF_SUCCESS);
-    wait_for("it stands by", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
+    bgp("monitor", &[clone, ("level", "10")]).assert_exit_code(OCF_SUCCESS);
+    assert!(!route().contains("BGP.med"), "{}", route());
     bgp("monitor", &[clone]).assert_exit_code(OCF_SUCCESS);
     bgp("promote", &[clone, ("term", "8")]).assert_exit_code(OCF_SUCCESS);
     bgp("monitor", &[clone]).assert_exit_code(OCF_RUNNING_PROMOTED);
     wait_for("it took over", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967287"));
     bgp("demote", &[clone]).assert_exit_code(OCF_SUCCESS);
+    wait_for("the demotion withdraws it", WAIT_TIMEOUT, || !route().contains("BGP.med"));
+    bgp("demote", &[clone, ("standby_route", "yes")]).assert_exit_code(OCF_SUCCESS);
     wait_for("it stands by again", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
     bgp("monitor", &[clone]).assert_exit_code(OCF_SUCCESS);
 

@@ -67,6 +67,7 @@ const CIB_XML: &str = r#"
      <nvpair id="route-5" name="next_hop" value="127.0.0.2"/>
      <nvpair id="route-6" name="source" value="127.0.0.2"/>
      <nvpair id="route-7" name="ticket" value="shop"/>
+     <nvpair id="route-8" name="standby_route" value="yes"/>
     </instance_attributes>
     <operations>
      <op id="route-op-1" name="monitor" interval="5s" role="Promoted"/>

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::backend::{Advertisement, AnnounceError, Backend, DaemonConfig, require_ipv4};
 use crate::connection::LazyDaemonConnection;
+use crate::drift::RouteDrift;
 use crate::reconciler::RouteReconciler;
 use crate::status::RouteStatus;
 
@@ -16,8 +17,8 @@ use crate::status::RouteStatus;
 /// of two pairs of methods, and does not mix them:
 ///
 /// - `request_advertisement` and `cached_route_status` never wait, so they cannot delay a lease
-///   renewal. A background task retries until the daemon accepts the change, and restores routes
-///   that the daemon loses.
+///   renewal. A background task retries until the daemon accepts the change, restores routes
+///   that the daemon loses, and removes withdrawn routes that return.
 /// - `advertise_and_wait` and `query_route_status` wait for the daemon until a deadline. Nothing is
 ///   retried afterwards, so an action that has reported a failure is not repeated by surprise.
 #[derive(Debug)]
@@ -50,7 +51,7 @@ impl Announcer {
             Backend::Ospf(config) => RunningBackend::Ospf(Box::new(Speaker::spawn(config)?)),
             Backend::Daemon(config) => RunningBackend::Daemon(Box::new(DaemonBackend {
                 connection: LazyDaemonConnection::new(config.daemon.clone()),
-                reconciler: RouteReconciler::spawn(config.daemon.clone()),
+                reconciler: RouteReconciler::spawn(&config),
                 config,
             })),
         }))
@@ -81,8 +82,8 @@ impl Announcer {
     }
 
     /// Takes responsibility for `prefix` without changing its route. An earlier process may have
-    /// left that route in a routing daemon, so it is withdrawn unless `request_advertisement` is
-    /// called for the prefix within a minute.
+    /// left that route in a routing daemon, where it stays until `request_advertisement` is
+    /// called for the prefix.
     ///
     /// # Errors
     ///
@@ -146,7 +147,10 @@ impl Announcer {
             RunningBackend::Daemon(own) if successors.iter().any(|s| s.uses_daemon(own)) => {
                 own.reconciler.forget_prefix(prefix);
             }
-            _ => self.request_advertisement(prefix, Advertisement::Withdrawn)?,
+            RunningBackend::Daemon(own) => own.reconciler.release_prefix(prefix),
+            RunningBackend::Ospf(_) => {
+                self.request_advertisement(prefix, Advertisement::Withdrawn)?;
+            }
         }
         Ok(())
     }
@@ -155,7 +159,34 @@ impl Announcer {
         matches!(&self.0, RunningBackend::Daemon(own) if own.config.daemon == other.config.daemon)
     }
 
-    /// With a routing daemon, this is the result of a background check that runs every ten seconds.
+    /// Returns the routes that were repaired in a routing daemon since the last call.
+    pub fn take_repairs(&mut self) -> Vec<(IpNet, RouteDrift)> {
+        match &mut self.0 {
+            RunningBackend::Daemon(daemon) => daemon.reconciler.take_repairs(),
+            RunningBackend::Bgp(_) | RunningBackend::Ospf(_) => Vec::new(),
+        }
+    }
+
+    /// Gives the built-in speakers the keys in `backend`, whose other settings must be theirs.
+    /// A session that is up keeps its key, because its router still accepts that one. Returns true
+    /// if a key has changed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a speaker has stopped or its queue is full.
+    pub fn replace_keys(&mut self, backend: &Backend) -> Result<bool, AnnounceError> {
+        Ok(match (&mut self.0, backend) {
+            (RunningBackend::Bgp(speakers), Backend::Bgp(configs)) => {
+                speakers.replace_tcp_auth(configs)?
+            }
+            (RunningBackend::Ospf(speaker), Backend::Ospf(config)) => {
+                speaker.replace_auth_keys(&config.auth_keys)?
+            }
+            _ => false,
+        })
+    }
+
+    /// With a routing daemon, this is the result of a background check that runs every few seconds.
     /// The status of a built-in speaker is current.
     pub fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
         match &self.0 {
@@ -222,7 +253,7 @@ impl Announcer {
         match self.0 {
             RunningBackend::Bgp(speakers) => speakers.shutdown(reason).await,
             RunningBackend::Ospf(speaker) => speaker.shutdown().await,
-            RunningBackend::Daemon(_) => {}
+            RunningBackend::Daemon(daemon) => daemon.reconciler.shutdown().await,
         }
     }
 }

@@ -123,6 +123,17 @@ pub struct DaemonConfig {
 }
 
 impl DaemonConfig {
+    /// Checks that the daemon can announce `prefix` with all configured attributes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid. For an unsupported attribute, the error says where to set
+    /// it instead.
+    pub fn validate_attributes(&self, prefix: IpNet) -> Result<(), AnnounceError> {
+        let route = self.build_route(prefix, Advertisement::Holder(self.base_term))?;
+        Ok(route.map_or(Ok(()), |route| self.daemon.validate_route(&route))?)
+    }
+
     /// Returns the route that the daemon should have, or `None` for a withdrawal.
     pub(crate) fn build_route(
         &self,

@@ -3,6 +3,8 @@
 use tierce_routing_daemons::{DaemonSettings, IpNet, Route, RouterClient, RouterError};
 use tokio::time::Instant;
 
+use crate::backend::{AnnounceError, DaemonConfig};
+
 #[derive(Debug)]
 pub(crate) struct LazyDaemonConnection {
     daemon: DaemonSettings,
@@ -44,5 +46,23 @@ impl LazyDaemonConnection {
             }
         }
         Ok(())
+    }
+}
+
+impl DaemonConfig {
+    /// Withdraws the route that a dead or frozen process has announced.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the daemon does not confirm the withdrawal by `deadline`.
+    pub async fn withdraw_for_failed_owner(
+        &self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<(), AnnounceError> {
+        // The confirmed withdrawal below reports any error that matters.
+        let _ = self.daemon.send_unconfirmed_withdrawal(prefix);
+        let mut connection = LazyDaemonConnection::new(self.daemon.clone());
+        Ok(connection.announce_or_withdraw(&[(prefix, None)], deadline).await?)
     }
 }

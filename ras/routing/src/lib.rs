@@ -5,9 +5,9 @@
 //! from which the metric follows. [`preflight()`] tests a backend before a ticket depends on it.
 //!
 //! The backends behave differently when this process dies. The sessions of the built-in speakers
-//! die with it, so the routers drop the route, whereas a routing daemon keeps announcing it. Both
-//! are safe: the gate stops traffic to a site whose lease has expired, and routers prefer the route
-//! with the newer term.
+//! die with it, so the routers drop the route. A routing daemon keeps announcing it until another
+//! process calls [`DaemonConfig::withdraw_for_failed_owner`]. Both are safe, because the gate stops
+//! traffic to a site whose lease has expired.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
@@ -15,6 +15,7 @@
 mod announcer;
 mod backend;
 mod connection;
+mod drift;
 mod preflight;
 mod reconciler;
 mod status;
@@ -23,6 +24,7 @@ mod tests;
 
 pub use announcer::Announcer;
 pub use backend::{Advertisement, AnnounceError, Backend, DaemonConfig};
+pub use drift::RouteDrift;
 pub use preflight::preflight;
 pub use status::{Diagnostic, DiagnosticSubject, Peer, RouteStatus, SessionState};
 pub use tierce_routing_daemons::{IpNet, PreflightGrade};

@@ -2,18 +2,21 @@
 //!
 //! A background task sends each change at once, over a connection that it keeps open. If the daemon
 //! is unreachable, the service still starts, and the task retries until the daemon returns. A
-//! restarted daemon has forgotten its routes, so the task also checks periodically what the daemon
-//! exports to its neighbours.
+//! restarted daemon has forgotten its routes, or has loaded saved ones. So the task also checks
+//! periodically what the daemon exports to its neighbours, and corrects that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_routing_daemons::{DaemonSettings, IpNet, PreflightGrade, Route, RouterError};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tierce_routing_daemons::{IpNet, PreflightGrade, Route, RouterError, RoutingProtocol};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::backend::DaemonConfig;
 use crate::connection::LazyDaemonConnection;
-use crate::status::{Diagnostic, RouteStatus};
+use crate::drift::{DriftTracker, DriftVerdict, RouteDrift};
+use crate::status::{Diagnostic, DiagnosticSubject, RouteStatus};
 
 /// Generous, because a healthy daemon answers within milliseconds.
 const DAEMON_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,55 +24,56 @@ const DAEMON_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The task checks the daemon's exports this long after a route change. FRR batches updates for 60
 /// ms, so an immediate check would find the route missing.
 const POST_UPDATE_CHECK_DELAY: Duration = Duration::from_secs(1);
-const EXPORT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a route left by an earlier process may stay before it is withdrawn. That is enough for
-/// a restarted agent to regain its tickets and request their routes again.
-const UNCLAIMED_ROUTE_TIMEOUT: Duration = Duration::from_mins(1);
+/// OSPF may hold a change back for 5 s, and BIRD adds its tick. Until then, a difference is normal.
+const OSPF_SETTLE_TIME: Duration = Duration::from_secs(7);
+const EXPORT_CHECK_INTERVAL: Duration = Duration::from_secs(4);
+const MAX_QUEUED_REPAIRS: usize = 256;
 
 #[derive(Clone, Debug, PartialEq)]
 enum DesiredRoute {
-    /// A route that an earlier process has left may stay until this time.
-    Unclaimed(Instant),
+    /// An earlier process may have left a route, which stays until the caller decides.
+    Unclaimed,
     /// `None` withdraws the prefix.
     Route(Option<Route>),
+    /// The prefix is withdrawn once, and then left to other programs.
+    Released,
 }
 
 type DesiredRoutes = BTreeMap<IpNet, DesiredRoute>;
 
-#[derive(Clone, Debug, Default)]
-struct DaemonObservation {
-    error: Option<RouterError>,
-    routes: BTreeMap<IpNet, RouteStatus>,
-}
-
 /// A handle to the background task that updates the routing daemon. Dropping the handle ends the
-/// task. The task connects to the daemon only once it has been given a prefix.
+/// task once it has tried to send the last changes. The task connects to the daemon only once it
+/// has been given a prefix.
 #[derive(Debug)]
 pub(crate) struct RouteReconciler {
     desired_routes: watch::Sender<DesiredRoutes>,
-    observation: watch::Receiver<DaemonObservation>,
+    statuses: watch::Receiver<BTreeMap<IpNet, RouteStatus>>,
+    repairs: mpsc::Receiver<(IpNet, RouteDrift)>,
+    task: JoinHandle<()>,
 }
 
 impl RouteReconciler {
-    pub(crate) fn spawn(daemon: DaemonSettings) -> Self {
-        let (targets, changes) = watch::channel(DesiredRoutes::new());
-        let (publisher, observation) = watch::channel(DaemonObservation::default());
+    pub(crate) fn spawn(config: &DaemonConfig) -> Self {
+        let (desired_routes, changes) = watch::channel(DesiredRoutes::new());
+        let (status_tx, statuses) = watch::channel(BTreeMap::new());
+        let (repair_tx, repairs) = mpsc::channel(MAX_QUEUED_REPAIRS);
         let task = ReconcilerTask {
-            connection: LazyDaemonConnection::new(daemon),
-            confirmed_routes: BTreeMap::new(),
-            observation: DaemonObservation::default(),
-            next_export_check_at: Instant::now(),
+            connection: LazyDaemonConnection::new(config.daemon.clone()),
+            daemon_name: config.daemon.name(),
+            settle_time: match config.protocol {
+                RoutingProtocol::Bgp => POST_UPDATE_CHECK_DELAY,
+                RoutingProtocol::Ospf => OSPF_SETTLE_TIME,
+            },
+            status_tx,
+            repair_tx,
         };
-        tokio::spawn(task.run(changes, publisher));
-        Self { desired_routes: targets, observation }
+        Self { desired_routes, statuses, repairs, task: tokio::spawn(task.run(changes)) }
     }
 
     pub(crate) fn adopt_prefix(&self, prefix: IpNet) {
         self.desired_routes.send_if_modified(|targets| {
             let is_new = !targets.contains_key(&prefix);
-            targets
-                .entry(prefix)
-                .or_insert(DesiredRoute::Unclaimed(Instant::now() + UNCLAIMED_ROUTE_TIMEOUT));
+            targets.entry(prefix).or_insert(DesiredRoute::Unclaimed);
             is_new
         });
     }
@@ -85,127 +89,155 @@ impl RouteReconciler {
         self.desired_routes.send_if_modified(|targets| targets.remove(&prefix).is_some());
     }
 
+    pub(crate) fn release_prefix(&self, prefix: IpNet) {
+        self.desired_routes.send_modify(|all| drop(all.insert(prefix, DesiredRoute::Released)));
+    }
+
     pub(crate) fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
-        let observation = self.observation.borrow();
-        let mut status = observation.routes.get(&prefix).cloned().unwrap_or_default();
-        if let Some(error) = &observation.error {
-            status.diagnostics.insert(0, Diagnostic::new(PreflightGrade::Bad, error));
+        self.statuses.borrow().get(&prefix).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn take_repairs(&mut self) -> Vec<(IpNet, RouteDrift)> {
+        std::iter::from_fn(|| self.repairs.try_recv().ok()).collect()
+    }
+
+    /// Waits until the task has sent the last changes, unless the daemon hangs.
+    pub(crate) async fn shutdown(self) {
+        drop(self.desired_routes);
+        let _ = timeout(DAEMON_REQUEST_TIMEOUT, self.task).await;
+    }
+}
+
+struct PrefixState {
+    target: DesiredRoute,
+    /// False until the daemon has confirmed `target`, and again when it has drifted.
+    is_sent: bool,
+    sent_at: Instant,
+    /// The time of the next update if one is needed, and otherwise of the next check.
+    due_at: Instant,
+    has_failed: bool,
+    drift_tracker: DriftTracker,
+}
+
+impl PrefixState {
+    fn new(target: DesiredRoute) -> Self {
+        let now = Instant::now();
+        Self {
+            is_sent: target == DesiredRoute::Unclaimed,
+            target,
+            sent_at: now,
+            due_at: now,
+            has_failed: false,
+            drift_tracker: DriftTracker::default(),
         }
-        status
     }
 }
 
 struct ReconcilerTask {
     connection: LazyDaemonConnection,
-    /// The routes and withdrawals that the daemon has confirmed.
-    confirmed_routes: BTreeMap<IpNet, Option<Route>>,
-    observation: DaemonObservation,
-    next_export_check_at: Instant,
+    daemon_name: &'static str,
+    settle_time: Duration,
+    status_tx: watch::Sender<BTreeMap<IpNet, RouteStatus>>,
+    repair_tx: mpsc::Sender<(IpNet, RouteDrift)>,
 }
 
 impl ReconcilerTask {
-    async fn run(
-        mut self,
-        mut changes: watch::Receiver<DesiredRoutes>,
-        publisher: watch::Sender<DaemonObservation>,
-    ) {
+    /// Handles one prefix in each iteration, so that a change waits for at most one request.
+    async fn run(mut self, mut changes: watch::Receiver<DesiredRoutes>) {
+        let mut states: BTreeMap<IpNet, PrefixState> = BTreeMap::new();
         loop {
+            let is_closed = changes.has_changed().is_err();
             let targets = changes.borrow_and_update().clone();
-            self.confirmed_routes.retain(|prefix, _| targets.contains_key(prefix));
-            let mut result = self.apply_desired_routes(&targets, &changes).await;
-            // Verifying the routes occupies the daemon connection for a while, so skip it while a
-            // route change is waiting.
-            if result.is_ok()
-                && !targets.is_empty()
-                && Instant::now() >= self.next_export_check_at
-                && !changes.has_changed().unwrap_or(true)
-            {
-                result = self.check_exported_routes(&targets).await;
-                self.next_export_check_at = Instant::now() + EXPORT_CHECK_INTERVAL;
-            }
-            let wake_at = if result.is_ok() {
-                self.next_wakeup(&targets)
-            } else {
-                Instant::now() + DAEMON_RETRY_INTERVAL
-            };
-            self.observation.error = result.err();
-            publisher.send_replace(self.observation.clone());
-            tokio::select! {
-                changed = changes.changed() => if changed.is_err() {
-                    return;
-                },
-                () = sleep_until(wake_at), if !targets.is_empty() => {}
-            }
-        }
-    }
-
-    fn next_wakeup(&self, targets: &DesiredRoutes) -> Instant {
-        let due = targets.iter().filter_map(|(prefix, target)| match target {
-            DesiredRoute::Unclaimed(expires_at) => {
-                (!self.confirmed_routes.contains_key(prefix)).then_some(*expires_at)
-            }
-            DesiredRoute::Route(route) => {
-                (self.confirmed_routes.get(prefix) != Some(route)).then(Instant::now)
-            }
-        });
-        due.fold(self.next_export_check_at, Instant::min)
-    }
-
-    /// Tries each prefix, so that a refused one does not block the others. Returns the first error.
-    async fn apply_desired_routes(
-        &mut self,
-        targets: &DesiredRoutes,
-        changes: &watch::Receiver<DesiredRoutes>,
-    ) -> Result<(), RouterError> {
-        let mut result = Ok(());
-        for (prefix, target) in targets {
-            let route = match target {
-                DesiredRoute::Unclaimed(expires_at) if *expires_at > Instant::now() => continue,
-                DesiredRoute::Unclaimed(_) => None,
-                DesiredRoute::Route(route) => route.clone(),
-            };
-            if self.confirmed_routes.get(prefix) == Some(&route) {
-                continue;
-            }
-            // A failed update leaves the daemon's route unknown. Forget the confirmed route first,
-            // so that the comparison above cannot skip the next update.
-            self.confirmed_routes.remove(prefix);
-            let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
-            if let Err(error) =
-                self.connection.announce_or_withdraw(&[(*prefix, route.clone())], deadline).await
-            {
-                result = result.and(Err(error));
-                // The failed request may have taken seconds. If the desired routes have changed
-                // meanwhile, stop rather than send outdated ones.
-                if changes.has_changed().unwrap_or(true) {
-                    break;
+            states.retain(|prefix, _| targets.contains_key(prefix));
+            for (prefix, target) in targets {
+                if states.get(&prefix).is_none_or(|state| state.target != target) {
+                    states.insert(prefix, PrefixState::new(target));
                 }
-                continue;
             }
-            self.confirmed_routes.insert(*prefix, route);
-            self.next_export_check_at = Instant::now() + POST_UPDATE_CHECK_DELAY;
+            if is_closed {
+                for (prefix, state) in states.iter_mut().filter(|(_, state)| !state.is_sent) {
+                    let _ = self.send_route(*prefix, state).await;
+                }
+                return;
+            }
+            // Updates that are due go before checks that are due.
+            let now = Instant::now();
+            let next = states.iter_mut().min_by_key(|(_, s)| (s.due_at.max(now), s.is_sent));
+            match next {
+                Some((prefix, state)) if state.due_at <= now => self.serve(*prefix, state).await,
+                Some((_, state)) => tokio::select! {
+                    _ = changes.changed() => {}
+                    () = sleep_until(state.due_at) => {}
+                },
+                None => drop(changes.changed().await),
+            }
         }
-        result
     }
 
-    async fn check_exported_routes(&mut self, targets: &DesiredRoutes) -> Result<(), RouterError> {
-        for (prefix, target) in targets {
-            let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
-            let router = self.connection.get_or_connect(deadline).await?;
-            let report = router.query_exports(*prefix, deadline).await?;
-            let findings = router.preflight(*prefix, deadline).await?;
-            // Only announcements are repaired. Repeating a withdrawal could remove a route that
-            // another program has announced since.
-            if let DesiredRoute::Route(Some(route)) = target
-                && report.count_peers_up() > 0
-                && report.count_peers_with_metric(route.metric) == 0
-            {
-                // No peer has the route, so the daemon has restarted or somebody has changed the
-                // route. Forgetting the confirmation makes the next pass announce it again.
-                self.confirmed_routes.remove(prefix);
-            }
-            self.observation.routes.insert(*prefix, RouteStatus::from_daemon(report, &findings));
+    async fn serve(&mut self, prefix: IpNet, state: &mut PrefixState) {
+        let result = if state.is_sent {
+            self.check_exports(prefix, state).await
+        } else {
+            self.send_route(prefix, state).await
+        };
+        let has_failed_before = std::mem::replace(&mut state.has_failed, result.is_err());
+        let Err(error) = result else { return };
+        state.due_at = Instant::now() + DAEMON_RETRY_INTERVAL;
+        // One failure may be a restart of the daemon. After two, its last report is worthless.
+        if has_failed_before {
+            let diagnostics = vec![Diagnostic::new(PreflightGrade::Bad, error)];
+            self.publish_status(prefix, RouteStatus { peers: Vec::new(), diagnostics });
         }
+    }
+
+    async fn send_route(
+        &mut self,
+        prefix: IpNet,
+        state: &mut PrefixState,
+    ) -> Result<(), RouterError> {
+        let route =
+            if let DesiredRoute::Route(route) = &state.target { route.clone() } else { None };
+        let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
+        self.connection.announce_or_withdraw(&[(prefix, route)], deadline).await?;
+        (state.is_sent, state.sent_at) = (true, Instant::now());
+        let is_futile = state.drift_tracker.unrepaired_drift().is_some();
+        state.due_at =
+            state.sent_at + if is_futile { EXPORT_CHECK_INTERVAL } else { POST_UPDATE_CHECK_DELAY };
         Ok(())
+    }
+
+    async fn check_exports(
+        &mut self,
+        prefix: IpNet,
+        state: &mut PrefixState,
+    ) -> Result<(), RouterError> {
+        let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
+        let router = self.connection.get_or_connect(deadline).await?;
+        let report = router.query_exports(prefix, deadline).await?;
+        let is_originated = router.originates(prefix, deadline).await?;
+        let findings = router.preflight(prefix, Instant::now() + DAEMON_REQUEST_TIMEOUT).await?;
+        state.due_at = Instant::now() + EXPORT_CHECK_INTERVAL;
+        if let DesiredRoute::Route(route) = &state.target
+            && state.sent_at.elapsed() >= self.settle_time
+        {
+            let metric = route.as_ref().map(|route| route.metric);
+            match state.drift_tracker.record_check(metric, &report, is_originated) {
+                DriftVerdict::NoAction => {}
+                DriftVerdict::Resend => (state.is_sent, state.due_at) = (false, Instant::now()),
+                DriftVerdict::Repaired(drift) => _ = self.repair_tx.try_send((prefix, drift)),
+            }
+        }
+        let mut status = RouteStatus::from_daemon(report, &findings);
+        status.diagnostics.extend(state.drift_tracker.unrepaired_drift().map(|drift| Diagnostic {
+            grade: PreflightGrade::Bad,
+            subject: DiagnosticSubject::Drift(drift),
+            text: drift.describe(self.daemon_name, prefix),
+        }));
+        self.publish_status(prefix, status);
+        Ok(())
+    }
+
+    fn publish_status(&self, prefix: IpNet, status: RouteStatus) {
+        self.status_tx.send_modify(|statuses| drop(statuses.insert(prefix, status)));
     }
 }

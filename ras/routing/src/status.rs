@@ -7,6 +7,7 @@ use tierce_ospf::{FloodState, NeighbourState};
 use tierce_routing_daemons::{ExportReport, PreflightAssessment, PreflightCheck, PreflightGrade};
 
 use crate::backend::{Advertisement, Backend, require_ipv4};
+use crate::drift::RouteDrift;
 
 /// The state of one prefix at all peers.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +62,8 @@ pub enum DiagnosticSubject {
     Peer(String),
     /// One aspect of a routing daemon.
     Daemon(PreflightCheck),
+    /// A repair of a routing daemon's route has not helped.
+    Drift(RouteDrift),
 }
 
 impl Diagnostic {

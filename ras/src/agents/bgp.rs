@@ -15,6 +15,7 @@ use tierce_routing_daemons::RoutingProtocol;
 use super::ResourceAgent;
 use super::route::{
     self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
+    VRF_PARAMETER,
 };
 use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::keeper::{Command, KeeperClient, Role};
@@ -36,8 +37,7 @@ routing daemon is needed; to announce through an existing one, set backend. All 
 same AS number, unless the routers compare MEDs across ASes (always-compare-med).
 
 Use it as the last member of the group that the ticket governs. As a promotable clone, it \
-announces at all sites in advance: unpromoted instances use the worst metric, and promotion \
-improves it.
+opens its sessions at all sites in advance, and promotion announces the route.
 
 When the node freezes, its routers drop the route after hold_time, or within a second with bfd. If \
 only the cluster manager is frozen or dead, the sessions close when the lease from the last \
@@ -149,9 +149,19 @@ would prevent that, so sessions with routers that offer it are refused.",
         .with_integer_type()
         .with_default("1")
         .reloadable(),
+        ParameterSpec::new(
+            "standby_route",
+            "Unpromoted instances announce the route too",
+            "They use the worst metric. Set this only if all sites have the same local_as, \
+             peer_as, prepend and communities. Otherwise routers do not compare the metrics, and \
+             send clients to a site that does not serve them.",
+        )
+        .with_boolean_type()
+        .with_default("no"),
         SOCKET_PARAMETER,
         PROTOCOLS_PARAMETER,
         KERNEL_TABLE_PARAMETER,
+        VRF_PARAMETER,
         LEASE_PARAMETER,
         TERM_PARAMETER,
         TICKET_PARAMETER,
@@ -176,6 +186,8 @@ const NUMBER_FORMAT_HINT: &str = "a whole number";
 
 pub(crate) struct BgpAgent {
     route_resource: RouteResource,
+    /// Puts an instance of a promotable clone into the unpromoted role.
+    standby_command: Command,
 }
 
 impl ResourceAgent for BgpAgent {
@@ -197,7 +209,10 @@ impl ResourceAgent for BgpAgent {
             None => Backend::Bgp(parse_speaker_configs(call, &prefixes)?),
         };
         let min_peers = call.required_param("min_peers", "a number of routers")?;
-        Ok(Self { route_resource: RouteResource::new(call, backend, prefixes, min_peers)? })
+        Ok(Self {
+            route_resource: RouteResource::new(call, backend, prefixes, min_peers)?,
+            standby_command: Command::StandBy { announce: call.bool_param("standby_route")? },
+        })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
@@ -205,7 +220,7 @@ impl ResourceAgent for BgpAgent {
         // An instance of a promotable clone starts as a standby, so it needs no term until it is
         // promoted.
         let command = if call.is_promotable {
-            Command::StandBy
+            self.standby_command
         } else {
             Command::Serve { term: cluster::require_term(call).await?, promoted: false }
         };
@@ -280,9 +295,9 @@ impl ResourceAgent for BgpAgent {
                 "the speaker does not run; no route is left",
             ));
         }
-        // Do not wait for the routers to get the standby route: a router whose session is down has
+        // Do not wait for the routers to get the change: a router whose session is down has
         // already dropped the old route.
-        keeper.send_command(Command::StandBy).await.map(drop)
+        keeper.send_command(self.standby_command).await.map(drop)
     }
 
     async fn run_background_process(&self, call: &AgentCall, _: Action) -> Result<()> {

@@ -13,6 +13,7 @@ use tierce_routing_daemons::{IpNet, RoutingProtocol};
 use super::ResourceAgent;
 use super::route::{
     self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
+    VRF_PARAMETER,
 };
 use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::keeper::{Command, KeeperClient};
@@ -100,6 +101,7 @@ is frozen or dead, the route is withdrawn when the lease from the last monitor e
         SOCKET_PARAMETER,
         PROTOCOLS_PARAMETER,
         KERNEL_TABLE_PARAMETER,
+        VRF_PARAMETER,
         LEASE_PARAMETER,
         TERM_PARAMETER,
         TICKET_PARAMETER,

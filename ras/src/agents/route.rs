@@ -52,6 +52,12 @@ pub(crate) const KERNEL_TABLE_PARAMETER: ParameterSpec = ParameterSpec::new(
 .with_integer_type()
 .with_default("7411");
 
+pub(crate) const VRF_PARAMETER: ParameterSpec = ParameterSpec::new(
+    "vrf",
+    "VRF of the routing daemon",
+    "Only with backend=bird or backend=frr: the VRF in which the daemon announces the route.",
+);
+
 /// Returns `None` for `backend=native`.
 pub(crate) fn parse_daemon_settings(
     call: &AgentCall,
@@ -60,7 +66,12 @@ pub(crate) fn parse_daemon_settings(
     let name = call.raw_param("backend").unwrap_or_default();
     let socket = call.raw_param("socket");
     let is_ospf = protocol == RoutingProtocol::Ospf;
+    let vrf = call.raw_param("vrf").map(str::to_owned);
     Ok(Some(match name {
+        "native" | "gobgp" | "exabgp" if vrf.is_some() => {
+            let reason = "vrf needs BIRD or FRR; nothing was done; set backend=bird or backend=frr";
+            return Err(ActionError::not_configured(reason));
+        }
         "native" => return Ok(None),
         "bird" => {
             let defaults = BirdSettings::default();
@@ -72,6 +83,7 @@ pub(crate) fn parse_daemon_settings(
                 protocol,
                 protocol_names: protocols,
                 kernel_table,
+                vrf,
             })
         }
         "frr" => {
@@ -79,6 +91,7 @@ pub(crate) fn parse_daemon_settings(
             DaemonSettings::Frr(FrrSettings {
                 socket_dir: socket.map_or(defaults.socket_dir, Into::into),
                 protocol,
+                vrf,
                 ..FrrSettings::default()
             })
         }

@@ -40,8 +40,10 @@ pub(crate) enum Command {
         term: u64,
         promoted: bool,
     },
-    /// Announce with the worst metric, so that every holder's route wins.
-    StandBy,
+    /// Keep the sessions, and either withdraw the route or announce it with the worst metric.
+    StandBy {
+        announce: bool,
+    },
     /// Warn routers that the route is about to go, or cancel the warning.
     SetDraining(bool),
     /// Exit after this many milliseconds, unless another `SetLease` arrives first. With `None`, run
@@ -65,7 +67,7 @@ pub(crate) enum Role {
     Serving,
     /// Announces as the holder, for the promoted instance of a clone.
     Promoted,
-    /// Announces with the worst metric, ready to take over.
+    /// Ready to take over. The route is withdrawn, or has the worst metric.
     Standby,
 }
 

@@ -156,7 +156,7 @@ impl KeeperState<'_> {
     }
 
     async fn execute_command(&mut self, command: Command) -> Result<KeeperStatus, CommandError> {
-        use Advertisement::{Draining, Holder, Standby};
+        use Advertisement::{Draining, Holder, Standby, Withdrawn};
         match (command, self.advertisement) {
             (Command::Status | Command::Shutdown, _) => {}
             (Command::SetLease(ms), _) => {
@@ -167,7 +167,10 @@ impl KeeperState<'_> {
                 let role = if promoted { Role::Promoted } else { Role::Serving };
                 self.advertise_in_role(role, Holder(term)).await?;
             }
-            (Command::StandBy, _) => self.advertise_in_role(Role::Standby, Standby).await?,
+            (Command::StandBy { announce }, _) => {
+                let advertisement = if announce { Standby } else { Withdrawn };
+                self.advertise_in_role(Role::Standby, advertisement).await?;
+            }
             (Command::SetDraining(drain), Holder(term) | Draining(term)) => {
                 self.advertise_in_role(
                     self.role,
@@ -228,8 +231,10 @@ impl KeeperState<'_> {
                 });
             }
             for peer in status.peers {
-                let has_routes =
-                    peer.has_expected_route(&self.backend, *prefix, self.advertisement);
+                let has_routes = match (self.role, self.advertisement) {
+                    (Role::Standby, Advertisement::Withdrawn) => peer.is_up(),
+                    (_, expected) => peer.has_expected_route(&self.backend, *prefix, expected),
+                };
                 if let Some(known) = neighbours.iter_mut().find(|known| known.name == peer.name) {
                     known.has_routes &= has_routes;
                     continue;

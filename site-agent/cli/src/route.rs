@@ -4,6 +4,7 @@
 //! A router accepts only one session per host, so the commands ask the agent if it is running.
 //! Otherwise `test` opens its own sessions with the settings in agent.toml, and announces nothing.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -212,7 +213,7 @@ fn print_routing_daemon_config(
     ctx: &CliContext,
     selection: &RouteSelection,
 ) -> Result<Exit, Failure> {
-    let mut text = String::new();
+    let (mut text, mut printed_lines) = (String::new(), BTreeSet::new());
     for (ticket, route) in selection.load_routes()? {
         let Some(lines) = routes::required_daemon_config(&route) else { continue };
         let lines = lines.map_err(|error| {
@@ -222,7 +223,10 @@ fn print_routing_daemon_config(
                 Tierce::ConfigCheck,
             )
         })?;
-        let _ = writeln!(text, "# ticket {ticket}\n{}", lines.trim_end());
+        // BIRD needs its lines once for each address family, and refuses a repetition.
+        if printed_lines.insert(lines.clone()) {
+            let _ = writeln!(text, "# ticket {ticket}\n{}", lines.trim_end());
+        }
     }
     if text.is_empty() {
         text.push_str("# no routing daemon is named: the agent announces by itself\n");

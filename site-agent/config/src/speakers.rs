@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BgpError, HopMode, IpNet, MedBase, PeerAddress, SpeakerConfig, TcpAuth,
-    TcpAuthKey,
+    Asn, BfdConfig, BgpError, Community, HopMode, IpNet, MedBase, PeerAddress, SpeakerConfig,
+    TcpAuth, TcpAuthKey,
 };
 use tierce_ospf::{AnnounceMethod, AuthAlgorithm};
 use tierce_routing::{AnnounceError, Backend, DaemonConfig};
@@ -56,6 +56,15 @@ pub enum RouteConfigError {
     PrefixWithoutPeer(IpNet),
     #[error("{0} supports only BGP")]
     OspfUnsupported(RoutingDaemon),
+    #[error("Tierce cannot use a VRF through {0}; use BIRD or FRR")]
+    VrfUnsupported(RoutingDaemon),
+    #[error(
+        "Tierce does not prepend through a routing daemon; use `bgp_path.prepend` in BIRD's export \
+         filter, or the export policy of the neighbour in FRR, GoBGP or ExaBGP"
+    )]
+    PrependUnsupported,
+    #[error("Tierce sets no large community through {0}; set it in the daemon's export policy")]
+    LargeCommunityUnsupported(RoutingDaemon),
     #[error("{} cannot be used: {reason}", path.display())]
     KeyFile { path: PathBuf, reason: KeyFileError },
 }
@@ -108,6 +117,14 @@ impl RouteConfig {
         format!("{without_prefix:?}")
     }
 
+    pub fn has_key_file(&self) -> bool {
+        match self {
+            Self::Bgp(bgp) => bgp.peers.iter().any(|peer| peer.key_file.is_some()),
+            Self::Ospf(ospf) => ospf.key_file.is_some(),
+            Self::Router(_) => false,
+        }
+    }
+
     /// Builds the settings of the speaker or routing daemon. Reads the key files.
     ///
     /// # Errors
@@ -129,9 +146,11 @@ impl RouteConfig {
     /// Fails if `load_backend_settings` fails, or if the backend rejects its settings or the
     /// prefix.
     pub fn validate(&self) -> Result<(), RouteConfigError> {
-        self.load_backend_settings()?
-            .validate(self.prefix())
-            .map_err(RouteConfigError::RejectedBySpeaker)
+        let backend = self.load_backend_settings()?;
+        if let Backend::Daemon(config) = &backend {
+            config.validate_attributes(self.prefix())?;
+        }
+        backend.validate(self.prefix()).map_err(RouteConfigError::RejectedBySpeaker)
     }
 }
 
@@ -239,9 +258,12 @@ impl RouterConfig {
     ///
     /// # Errors
     ///
-    /// Fails if OSPF is configured for a daemon that supports only BGP, or if the next hop and the
-    /// prefix differ in address family.
+    /// Fails if the daemon cannot carry out a setting, or if the next hop and the prefix differ in
+    /// address family.
     pub fn to_daemon_config(&self) -> Result<DaemonConfig, RouteConfigError> {
+        if self.prepend.is_some_and(|count| count > 0) {
+            return Err(RouteConfigError::PrependUnsupported);
+        }
         let protocol = self.speaks;
         let socket = self.socket.clone();
         let path = |defaults: PathBuf| socket.clone().map_or(defaults, PathBuf::from);
@@ -253,6 +275,7 @@ impl RouterConfig {
                     protocol,
                     protocol_names: self.protocols.clone(),
                     kernel_table: self.kernel_table.unwrap_or(defaults.kernel_table),
+                    vrf: self.vrf.clone(),
                 })
             }
             RoutingDaemon::Frr => {
@@ -262,10 +285,14 @@ impl RouterConfig {
                     socket_dir: path(defaults.socket_dir),
                     protocol,
                     route_map,
+                    vrf: self.vrf.clone(),
                 })
             }
             RoutingDaemon::GoBgp | RoutingDaemon::ExaBgp if protocol == RoutingProtocol::Ospf => {
                 return Err(RouteConfigError::OspfUnsupported(self.daemon));
+            }
+            RoutingDaemon::GoBgp | RoutingDaemon::ExaBgp if self.vrf.is_some() => {
+                return Err(RouteConfigError::VrfUnsupported(self.daemon));
             }
             RoutingDaemon::GoBgp => DaemonSettings::GoBgp(
                 socket.map_or_else(GoBgpSettings::default, |api| GoBgpSettings { api_url: api }),
@@ -280,12 +307,16 @@ impl RouterConfig {
         {
             return Err(RouteConfigError::NextHopFamilyMismatch { next_hop: hop, prefix });
         }
+        let to_standard = |community: &Community| match community {
+            Community::Standard(value) => Ok(*value),
+            Community::Large(..) => Err(RouteConfigError::LargeCommunityUnsupported(self.daemon)),
+        };
         Ok(DaemonConfig {
             daemon,
             protocol,
             base_term: self.base_term.unwrap_or(0),
             next_hops: self.next_hop.into_iter().collect(),
-            bgp_communities: Vec::new(),
+            bgp_communities: self.communities.iter().map(to_standard).collect::<Result<_, _>>()?,
         })
     }
 }
@@ -321,6 +352,24 @@ mod tests {
         let peers = peers.iter().map(|peer| format!("{{ address = '{peer}', as = 65000 }}"));
         let peers = peers.collect::<Vec<_>>().join(", ");
         format!("[ticket.bgp]\nlocal-as = 65001\nrouter-id = '10.1.0.1'\npeer = [{peers}]\n{keys}")
+    }
+
+    #[test]
+    fn routing_daemon_refuses_what_it_cannot_carry_out() {
+        let validate = |keys: &str| {
+            let router = toml::from_str(&format!("prefix = '192.0.2.10/32'\n{keys}")).unwrap();
+            RouteConfig::Router(router).validate().map_err(|error| error.to_string())
+        };
+        assert_eq!(validate("daemon = 'frr'\nvrf = 'red'\ncommunities = ['65000:1']"), Ok(()));
+        for (keys, hint) in [
+            ("daemon = 'bird'\ncommunities = ['65000:1']", "bgp_community.add"),
+            ("daemon = 'bird'\nnext-hop = '10.0.0.1'", "next hop address"),
+            ("daemon = 'frr'\ncommunities = ['65000:1:2']", "export policy"),
+            ("daemon = 'frr'\nprepend = 2", "export policy"),
+            ("daemon = 'gobgp'\nvrf = 'red'", "BIRD or FRR"),
+        ] {
+            assert!(validate(keys).unwrap_err().contains(hint), "{keys}");
+        }
     }
 
     #[test]

@@ -31,6 +31,7 @@ impl ConfigChecker {
             );
         }
         self.check_dns_names_are_unique(config);
+        self.check_prefix_owners(config);
         if config.tickets.len() > limits::MAX_TICKETS {
             let max = limits::MAX_TICKETS;
             self.report_error("[[ticket]]", "too many tickets", format!("the limit is {max}"));
@@ -357,6 +358,20 @@ impl ConfigChecker {
                 );
             }
             Ok(_) => {}
+        }
+    }
+
+    /// The ticket that a site does not hold would withdraw the route of the one that it holds.
+    fn check_prefix_owners(&mut self, config: &Config) {
+        let mut owners = std::collections::BTreeMap::new();
+        for ticket in &config.tickets {
+            for prefix in ticket.routes().iter().map(RouteConfig::prefix) {
+                let (owner, name) = (*owners.entry(prefix).or_insert(&ticket.name), &ticket.name);
+                if owner != name {
+                    let message = format!("{owner} and {name} both announce {prefix}");
+                    self.report_error("[[ticket]]", message, "give each ticket its own prefix");
+                }
+            }
         }
     }
 

@@ -543,6 +543,13 @@ pub struct RouterConfig {
     pub kernel_table: Option<u32>,
     /// For FRR with OSPF: the route map of `redistribute connected`. Default: "tierce".
     pub route_map: Option<String>,
+    /// For BIRD and FRR: the VRF in which the daemon announces the route. Default: none.
+    pub vrf: Option<String>,
+    /// The communities of the route, such as "65000:1". With BIRD, set them in its export filter.
+    #[serde(default)]
+    pub communities: Vec<Community>,
+    /// Must be 0. Prepending belongs in the daemon's export policy.
+    pub prepend: Option<u8>,
     /// The next hop of the route. Default: the daemon itself.
     pub next_hop: Option<IpAddr>,
     /// The term that gets the highest metric. Later terms get lower ones, so routers prefer them.

@@ -36,6 +36,12 @@ pub(crate) fn local_ticket_fault(
     // A resource that runs without a grant (a stray) does not belong to the site's last term, so
     // its fault gets no term.
     let term = if status.may_run_without_grant { Term::default() } else { status.term };
+    let missing_endpoint_fault = |term, cause| {
+        let finding = missing?.missing_endpoint.clone()?;
+        let mut fault = Fault::new(term, cause, finding.text);
+        fault.remedy = Some(finding.remedy);
+        Some(fault)
+    };
     let (cause, reason) = match status.phase {
         RunPhase::Stopped if status.may_run_without_grant => {
             (Cause::Starting, down().next()?.id.clone())
@@ -45,7 +51,11 @@ pub(crate) fn local_ticket_fault(
                 m.resource_agent_problem.clone().or_else(|| m.policy_conflict.clone())
             });
             let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable);
-            return message.map(Fault::standby_unfit).or_else(|| status.dns.fault.clone());
+            let message = message.or_else(|| failed_route_check(status));
+            return message
+                .map(Fault::standby_unfit)
+                .or_else(|| status.dns.fault.clone())
+                .or_else(|| missing_endpoint_fault(Term::default(), Cause::StandbyUnfit));
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
         RunPhase::Failed => (Cause::StartFailed, reason()),
@@ -80,8 +90,13 @@ pub(crate) fn local_ticket_fault(
                 (Cause::NotRunning, failed),
                 (Cause::Unreachable, unreachable),
                 (Cause::PathLost, status.routes.iter().find_map(describe_down_routers)),
+                (Cause::PathLost, failed_route_check(status)),
             ];
-            worst_first.into_iter().find_map(|(cause, message)| Some((cause, message?)))?
+            match worst_first.into_iter().find_map(|(cause, message)| Some((cause, message?))) {
+                Some(worst) => worst,
+                // Clients may have a path that Tierce does not know, so this moves no ticket.
+                None => return missing_endpoint_fault(term, Cause::PathLost),
+            }
         }
         RunPhase::Probing => return None,
     };
@@ -156,10 +171,17 @@ pub(crate) fn handover_candidates(
     candidates.into_iter().cloned().collect()
 }
 
-/// Returns `None` as long as one router session is up.
+/// Leaves out the faults of the whole site, which the reconciler reports.
+fn failed_route_check(status: &LocalTicketStatus) -> Option<String> {
+    let mut failures = status.routes.iter().flat_map(|r| &r.checks).filter_map(Check::failure);
+    failures.find(|finding| finding.cause == Cause::PathLost).map(|finding| finding.text.clone())
+}
+
+/// Returns `None` as long as one router session is up, unless no router gets the route.
 fn route_failure_reason(route: &RouteView) -> Option<String> {
     if route.peers.iter().any(|peer| peer.up) {
-        return None;
+        let mut failures = route.checks.iter().filter_map(Check::failure);
+        return failures.find(|f| f.cause == Cause::Unreachable).map(|f| f.text.clone());
     }
     let failed_check = || route.checks.iter().find_map(Check::failure).map(|f| f.text.clone());
     describe_down_routers(route).or_else(failed_check)
@@ -175,6 +197,8 @@ fn describe_down_routers(route: &RouteView) -> Option<String> {
 pub(crate) struct MissingPrerequisites {
     /// The ledger's loss policy differs from the configured one.
     pub(crate) policy_conflict: Option<String>,
+    /// Another site has an address, a route or a name for the ticket that this one lacks.
+    pub(crate) missing_endpoint: Option<Finding>,
     resource_agent_problem: Option<String>,
     address_interface_problem: Option<String>,
     /// Not shown in the status output, because the OSPF route already reports its lost neighbours
@@ -237,6 +261,7 @@ pub(crate) fn find_missing_prerequisites(
                 ticket.name.clone(),
                 MissingPrerequisites {
                     policy_conflict: None,
+                    missing_endpoint: None,
                     resource_agent_problem: agent,
                     address_interface_problem: link,
                     ospf_interface_problem: ospf_link,

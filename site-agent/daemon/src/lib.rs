@@ -40,6 +40,7 @@ mod control;
 mod copy_facts;
 mod data;
 mod early;
+mod endpoint_report;
 mod format;
 mod handler;
 mod handover;

@@ -12,3 +12,4 @@ mod runner;
 mod runner_dns;
 mod runner_endpoints;
 mod runner_networks;
+mod runner_routes;

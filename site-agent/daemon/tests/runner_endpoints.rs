@@ -27,7 +27,7 @@ fn command_stdout(args: &[&str]) -> String {
 }
 
 /// Affects only the calling thread and the processes that it spawns.
-fn enter_new_network_namespace() {
+pub(crate) fn enter_new_network_namespace() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
 }
@@ -378,7 +378,7 @@ fn route53_update_survives_throttling_and_stale_term_stops_service() {
 }
 
 /// Starts BIRD with the snippet that the agent requires, and with `edge` as its only neighbour.
-fn spawn_bird(
+pub(crate) fn spawn_bird(
     fixture: &RunnerFixture,
     required_config: &str,
     edge: SocketAddr,

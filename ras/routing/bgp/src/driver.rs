@@ -59,6 +59,7 @@ enum SpeakerCommand {
     Drain { prefix: IpNet },
     AnnounceStandby { prefix: IpNet, attributes: PathAttributeTemplate },
     PathDown,
+    SetTcpAuth(Option<tcp_security::TcpAuth>),
     Shutdown { text: String },
 }
 
@@ -172,6 +173,16 @@ impl SpeakerHandle {
 
     pub(crate) fn shares_session_with(&self, other: &Self) -> bool {
         self.commands.same_channel(&other.commands)
+    }
+
+    /// Sets the key for the next connection. Returns false if the key is unchanged.
+    pub(crate) fn replace_tcp_auth(&mut self, config: &SpeakerConfig) -> Result<bool, BgpError> {
+        if self.config.tcp_auth == config.tcp_auth {
+            return Ok(false);
+        }
+        self.send_command(SpeakerCommand::SetTcpAuth(config.tcp_auth.clone()))?;
+        self.config.tcp_auth.clone_from(&config.tcp_auth);
+        Ok(true)
     }
 
     pub fn config(&self) -> &SpeakerConfig {
@@ -321,6 +332,7 @@ impl SpeakerDriver {
                 SpeakerInput::AnnounceStandby { prefix }
             }
             SpeakerCommand::PathDown => SpeakerInput::PathDown,
+            SpeakerCommand::SetTcpAuth(ref auth) => return self.config.tcp_auth.clone_from(auth),
             SpeakerCommand::Shutdown { ref text } => SpeakerInput::Shutdown { text },
         };
         self.speaker.handle_input(now, input);

@@ -148,6 +148,18 @@ impl SpeakerGroup {
         send_to_all(self.0.iter(), SpeakerHandle::set_path_down)
     }
 
+    /// Takes the keys for future connections from `configs`, which are in the order given to
+    /// `spawn`. Sessions that are up continue. Returns true if a key has changed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a speaker is busy or has stopped.
+    pub fn replace_tcp_auth(&mut self, configs: &[SpeakerConfig]) -> Result<bool, BgpError> {
+        self.0.iter_mut().zip(configs).try_fold(false, |has_changed, (speaker, config)| {
+            Ok(speaker.replace_tcp_auth(config)? || has_changed)
+        })
+    }
+
     /// Omits the peers that do not get `prefix`.
     pub fn status_by_peer(&self, prefix: IpNet) -> Vec<(PeerAddress, SpeakerStatus)> {
         let peer_status = |speaker: &SpeakerHandle| {

@@ -22,9 +22,9 @@
 //! average of 18, with BIRD as the neighbour. For OSPF, the time ends when the LSA is in BIRD's
 //! database.
 //!
-//! A daemon keeps announcing a route after the agent has died. So safety never depends on a
-//! withdrawal: the old holder's gate blocks its traffic, and routers prefer the newer term. With
-//! FRR, the route also disappears when the lifetime of the service address ends.
+//! A daemon keeps announcing a route after the agent has died, until the guard withdraws it. Safety
+//! never depends on that withdrawal, because the old holder's gate blocks its traffic. With FRR,
+//! the route also disappears when the lifetime of the service address ends.
 //!
 //! Invariants:
 //! - *in place*: a newer metric replaces the older one. The prefix is never withdrawn in between.

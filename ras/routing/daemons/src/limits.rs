@@ -24,7 +24,7 @@ pub const MAX_COMMUNITIES: usize = 32;
 /// has far fewer.
 pub const MAX_EXAMINED_PEERS: usize = 256;
 
-/// Applies to the BIRD protocol names and the FRR route map name in the settings.
+/// Applies to the BIRD protocol names, the FRR route map name and the VRF name in the settings.
 pub const MAX_PROTOCOL_OR_MAP_NAME_LEN: usize = 63;
 
 /// An external route's metric has 24 bits. All ones means "unreachable" (RFC 2328 section 12.4.4),

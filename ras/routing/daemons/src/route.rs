@@ -100,6 +100,10 @@ impl ExportReport {
         self.peers.iter().filter(|peer| peer.is_up).count()
     }
 
+    pub fn has_advertised_route(&self) -> bool {
+        self.peers.iter().any(|peer| peer.is_up && peer.advertised_metric.is_some())
+    }
+
     /// Ignores peers that are down.
     pub fn count_peers_with_metric(&self, metric: u32) -> usize {
         self.peers

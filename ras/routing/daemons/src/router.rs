@@ -110,6 +110,21 @@ impl RouterClient {
         on_session!(self, deadline, session => session.query_exports(prefix, deadline))
     }
 
+    /// Returns true if the daemon has a route for `prefix` that starts at this machine, whoever has
+    /// added it. A route that it has learnt from a neighbour does not count.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prefix` has host bits set, or if the daemon gives no valid response in time.
+    pub async fn originates(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<bool, RouterError> {
+        validate_prefix(prefix)?;
+        on_session!(self, deadline, session => session.originates(prefix, deadline))
+    }
+
     /// Checks that a switch-over would work, without changing anything.
     ///
     /// # Errors

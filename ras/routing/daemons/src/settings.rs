@@ -6,6 +6,7 @@ use ipnet::IpNet;
 
 use crate::error::RouterError;
 use crate::limits::MAX_PROTOCOL_OR_MAP_NAME_LEN;
+use crate::route::Route;
 use crate::{bird, exabgp, frr, gobgp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,16 +69,20 @@ pub struct BirdSettings {
     /// The kernel routing table through which routes are passed to BIRD. It must hold no other
     /// routes, and no policy routing rule may refer to it.
     pub kernel_table: u32,
+    /// Selects the protocols that are bound to this VRF, unless `protocol_names` lists some.
+    pub vrf: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FrrSettings {
-    /// Contains `bgpd.vty` and `ospfd.vty`.
+    /// Contains `bgpd.vty`, `ospfd.vty` and `ospf6d.vty`.
     pub socket_dir: PathBuf,
     pub protocol: RoutingProtocol,
     /// OSPF only: the route map of `redistribute connected`. Entries that Tierce did not create are
     /// preserved.
     pub route_map: String,
+    /// The VRF of the BGP or OSPF instance. `None` is the default VRF.
+    pub vrf: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +105,7 @@ impl Default for BirdSettings {
             protocol: RoutingProtocol::Bgp,
             protocol_names: Vec::new(),
             kernel_table: 7_411,
+            vrf: None,
         }
     }
 }
@@ -110,6 +116,7 @@ impl Default for FrrSettings {
             socket_dir: "/run/frr".into(),
             protocol: RoutingProtocol::Bgp,
             route_map: "tierce".to_owned(),
+            vrf: None,
         }
     }
 }
@@ -161,16 +168,49 @@ impl DaemonSettings {
         }
     }
 
-    /// Rejects reserved kernel tables, and protocol or route map names that are not a single word.
-    /// Such a name could inject commands into the daemon.
+    /// Withdraws `prefix` as far as that is possible without a response from the daemon. For
+    /// ExaBGP, this bypasses the lock on its pipes, which a frozen process may hold.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel or ExaBGP's pipe refuses the request.
+    pub fn send_unconfirmed_withdrawal(&self, prefix: IpNet) -> Result<(), RouterError> {
+        match self {
+            Self::ExaBgp(settings) => exabgp::send_unconfirmed_withdrawal(settings, prefix),
+            _ => self.remove_kernel_route(prefix),
+        }
+    }
+
+    /// Checks, without contacting the daemon, that it can carry all attributes of `route`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings or the route are invalid. For an unsupported attribute, the error says
+    /// where to set it instead.
+    pub fn validate_route(&self, route: &Route) -> Result<(), RouterError> {
+        self.validate()?;
+        route.validate()?;
+        match self {
+            Self::Bird(settings) => bird::reject_unsupported_route(route, settings.protocol),
+            Self::Frr(settings) => frr::reject_unsupported_route(route, settings.protocol),
+            Self::GoBgp(_) | Self::ExaBgp(_) => Ok(()),
+        }
+    }
+
+    /// Rejects reserved kernel tables, and names that are not a single word. Such a name could
+    /// inject commands into the daemon.
     pub(crate) fn validate(&self) -> Result<(), RouterError> {
         if let Self::Bird(BirdSettings { kernel_table: table @ (0 | 253..=255), .. }) = self {
             let message = format!("kernel table {table} is reserved for the system");
             return Err(RouterError::InvalidInput { reason: message });
         }
         let names: Vec<&str> = match self {
-            Self::Bird(settings) => settings.protocol_names.iter().map(String::as_str).collect(),
-            Self::Frr(settings) => vec![&settings.route_map],
+            Self::Bird(settings) => {
+                settings.protocol_names.iter().chain(&settings.vrf).map(String::as_str).collect()
+            }
+            Self::Frr(settings) => {
+                settings.vrf.iter().chain([&settings.route_map]).map(String::as_str).collect()
+            }
             Self::GoBgp(_) | Self::ExaBgp(_) => Vec::new(),
         };
         let is_valid_name = |name: &str| {
@@ -182,7 +222,7 @@ impl DaemonSettings {
         match names.into_iter().find(|name| !is_valid_name(name)) {
             None => Ok(()),
             Some(name) => {
-                let message = format!("{name:?} is not a valid protocol or route map name");
+                let message = format!("{name:?} is not a valid protocol, route map or VRF name");
                 Err(RouterError::InvalidInput { reason: message })
             }
         }
@@ -202,6 +242,8 @@ mod tests {
         assert!(frr("a\0no router bgp").validate().is_err());
         assert!(frr("a b").validate().is_err());
         assert!(frr("").validate().is_err());
+        let vrf = Some("red\0no router bgp".to_owned());
+        assert!(DaemonSettings::Frr(FrrSettings { vrf, ..Default::default() }).validate().is_err());
         let protocols = vec!["up\nconfigure".to_owned()];
         assert!(
             DaemonSettings::Bird(BirdSettings {

@@ -61,7 +61,7 @@ fn frr_parsers_survive_arbitrary_input() {
             let parsed = vty::parse_responses(&response).pop().map(|response| response.text);
             let parsed = parsed.unwrap_or_else(|| String::from_utf8_lossy(&response).into_owned());
             // A new route map entry must never overwrite a foreign one.
-            let redistribution = OspfRedistributionConfig::parse(&parsed, "tierce");
+            let redistribution = OspfRedistributionConfig::parse(&parsed, "tierce", "router ospf");
             if let Some(lines) = redistribution.announce_commands("tierce", service_prefix(), 7) {
                 let reused_entry = redistribution.route_map_entries.iter().find(|(sequence, _)| {
                     lines.contains(&format!("route-map tierce permit {sequence}"))
@@ -77,6 +77,7 @@ fn frr_parsers_survive_arbitrary_input() {
                 show_json::parse_advertised_metric(&parsed, service_prefix()),
                 show_json::parse_external_metric(&parsed, service_prefix()),
             );
+            let _ = (show_json::parse_local_as(&parsed), show_json::has_sourced_path(&parsed));
             let _ = show_json::has_stub_link(&parsed, service_prefix());
         }
     });

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep_until;
 
+use crate::OspfAuthKey;
 use crate::anomaly::Anomaly;
 use crate::config::OspfConfig;
 use crate::error::OspfError;
@@ -60,6 +61,7 @@ pub struct SpeakerHandle {
 enum Command {
     Announce { prefix: Ipv4Net, term: OspfTerm, metric: Metric },
     Withdraw { prefix: Ipv4Net },
+    SetAuthKeys(Vec<OspfAuthKey>),
     Shutdown,
 }
 
@@ -129,6 +131,20 @@ impl SpeakerHandle {
         self.send_command(Command::Withdraw { prefix })
     }
 
+    /// Replaces the keys, unless a neighbour still accepts the old ones. Returns true if it has.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command queue is full or the speaker has stopped.
+    pub fn replace_auth_keys(&mut self, keys: &[OspfAuthKey]) -> Result<bool, OspfError> {
+        if self.config.auth_keys == keys || !self.status_rx.borrow().neighbours.is_empty() {
+            return Ok(false);
+        }
+        self.send_command(Command::SetAuthKeys(keys.to_vec()))?;
+        self.config.auth_keys = keys.to_vec();
+        Ok(true)
+    }
+
     pub fn watch_status(&self) -> watch::Receiver<SpeakerStatus> {
         self.status_rx.clone()
     }
@@ -187,6 +203,9 @@ impl SpeakerTask {
                 }
                 Wakeup::Command(Some(Command::Withdraw { prefix })) => {
                     self.speaker.step(now, Input::Withdraw { prefix });
+                }
+                Wakeup::Command(Some(Command::SetAuthKeys(keys))) => {
+                    self.speaker.set_auth_keys(keys);
                 }
                 Wakeup::Command(Some(Command::Shutdown) | None) => {
                     self.is_shutting_down = true;

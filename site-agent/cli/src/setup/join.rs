@@ -238,6 +238,13 @@ fn install_setup_bundle(
         for table in &setup.omitted_tables {
             eprintln!("warning: it has no {}; each site needs its own", escape_controls(table));
         }
+        if !setup.omitted_tables.is_empty() {
+            let next = remedy!(
+                "copy these tables from the inviter's file, enter this site's values, then: {}",
+                Tierce::ConfigReload
+            );
+            eprintln!("next: {next}");
+        }
     }
     match &setup.credentials {
         InviteeCredentials::Site(join_string) => {

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
+use crate::endpoint_report::{EndpointReports, find_missing_endpoints};
 use crate::health::{self};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
@@ -37,6 +38,7 @@ struct HealthReports {
     faults: BTreeMap<String, Fault>,
     samba: BTreeMap<String, SambaReport>,
     site: SiteReport,
+    endpoints: EndpointReports,
 }
 
 /// Writes changes of this site's health to the ledger, until the member has ended.
@@ -151,7 +153,8 @@ fn build_health_reports(
         &runner.tickets_with_unmanaged_resources,
         findings,
     );
-    HealthReports { faults, samba, site }
+    let endpoints = EndpointReports::new(&context.config, is_clustered);
+    HealthReports { faults, samba, site, endpoints }
 }
 
 /// Returns true if the site's last start has failed only for the state of its copy, and that copy
@@ -186,6 +189,9 @@ fn commands_to_publish_health(
         }
         if record.and_then(|record| record.samba.as_ref()) != samba {
             update(TicketUpdate::Samba(samba.cloned()));
+        }
+        if let Some(report) = reports.endpoints.pending_update(ticket, local_site) {
+            update(TicketUpdate::Endpoints(report));
         }
         // A successful start replaces the record of a failed one.
         if ticket.start_report(local_site).is_some_and(|start| start.result.is_err())
@@ -230,6 +236,10 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
                     .map(|reason| (name, reason)),
             );
         }
+        let gaps = shared.member.inspect(|member, _| {
+            Some(find_missing_endpoints(member.registry()?, &member.settings().name))
+        });
+        let gaps = gaps.await.flatten().unwrap_or_default();
         let agent = shared.clone();
         let check = spawn_blocking(move || {
             let config = agent.config();
@@ -238,6 +248,9 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
             let mut missing = health::find_missing_prerequisites(&config, links.as_mut());
             for (name, reason) in conflicts {
                 missing.entry(name).or_default().policy_conflict = Some(reason);
+            }
+            for (name, finding) in gaps {
+                missing.entry(name).or_default().missing_endpoint = Some(finding);
             }
             let disk_full = tierce_store::check_free_space(&config.data).is_err();
             let mut state = agent.state();

@@ -72,6 +72,7 @@ const NON_SECRET_CONFIG_KEYS: &[&str] = &[
     "speaks",
     "user",
     "verify",
+    "vrf",
     "when",
     "when-alone",
     "when-shut",

@@ -11,7 +11,9 @@ use tierce_config::limits::DEFAULT_BGP_HOLD_TIME;
 use tierce_config::speakers::RouteConfigError;
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_routing::{Diagnostic, DiagnosticSubject, PreflightGrade, RouteStatus, preflight};
+use tierce_routing::{
+    Diagnostic, DiagnosticSubject, PreflightGrade, RouteDrift, RouteStatus, preflight,
+};
 use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
 
@@ -38,9 +40,17 @@ fn diagnostic_to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check
     let name = match &subject {
         DiagnosticSubject::Backend => "speaker",
         DiagnosticSubject::Peer(peer) => peer,
-        DiagnosticSubject::Daemon(_) => "routing daemon",
+        DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) => "routing daemon",
     };
     match grade {
+        _ if super::repair::is_site_fault(&subject) => {
+            Check::bad(name, text, repair_and_retest_remedy())
+        }
+        _ if subject == DiagnosticSubject::Drift(RouteDrift::Missing) => {
+            let remedy = repair_and_retest_remedy();
+            let finding = Finding::new(Severity::Critical, Cause::Unreachable, text, remedy);
+            Check::new(name, CheckOutcome::Bad(finding))
+        }
         PreflightGrade::Good => Check::good(name, text),
         PreflightGrade::Weak => Check::new(name, CheckOutcome::Weak(path_lost_finding(text))),
         PreflightGrade::Bad => Check::new(name, CheckOutcome::Bad(path_lost_finding(text))),
@@ -108,8 +118,8 @@ pub(super) fn describe_protections(route: &RouteConfig, view: &RouteView) -> Vec
         RouteConfig::Ospf(ospf) => {
             ospf.dead_interval.map_or(tierce_ospf::limits::DEFAULT_DEAD_INTERVAL, Duration::from)
         }
-        // Routers do not drop this route when the agent dies (no L3), because the routing daemon
-        // keeps announcing it.
+        // Routers do not drop this route when the agent dies (no L3). The routing daemon announces
+        // it until the guard withdraws it.
         RouteConfig::Router(_) => return vec![format!("L4 newer term wins ({})", view.announcer)],
     };
     vec![

@@ -8,6 +8,7 @@
 //! in common.
 
 mod diagnostics;
+mod repair;
 mod speaker_thread;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,10 @@ use tierce_api::control::RouteView;
 use tierce_config::RouteConfig;
 use tierce_routing::{Advertisement, AnnounceError, Announcer, Backend};
 use tierce_ticket::ids::Term;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 
+use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 
@@ -39,12 +43,21 @@ pub(crate) struct RouteAnnouncers {
     announcers: BTreeMap<String, Announcer>,
     /// Started with the first built-in speaker.
     speaker_thread: Option<SpeakerThread>,
+    repair: RouteRepairState,
 }
 
 impl RouteAnnouncers {
-    /// Starts the route's announcer, and advertises a standby route if one is configured.
+    /// Starts the route's announcer, and advertises a standby route if one is configured. An
+    /// announcer that cannot start is no error: the route's view shows why, and a repair retries.
     pub(crate) fn start_announcer(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
-        let announcer = self.get_or_spawn_announcer(route)?;
+        let announcer = match self.get_or_spawn_announcer(route) {
+            Ok(announcer) => announcer,
+            Err(reason) => {
+                tracing::warn!(%reason, "cannot start a route's announcer; retrying");
+                self.repair.start_errors.insert(route.speaker_sharing_key(), reason.to_string());
+                return Ok(());
+            }
+        };
         match advertisement_without_ticket(route) {
             // Adopt a route that an external routing daemon still announces, instead of withdrawing
             // it. A restarted agent may still hold the ticket.
@@ -60,17 +73,19 @@ impl RouteAnnouncers {
         route: &RouteConfig,
         term: Term,
     ) -> Result<(), RouteUpdateError> {
+        self.repair.withdrawn_routes.remove(&(route.speaker_sharing_key(), route.prefix()));
         Ok(self
             .get_or_spawn_announcer(route)?
             .request_advertisement(route.prefix(), Advertisement::Holder(term.0))?)
     }
 
     /// Withdraws the route, or reduces it to a standby route. Safety does not depend on this,
-    /// because a newer term takes precedence.
+    /// because the gate is shut.
     pub(crate) fn withdraw(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
-        Ok(self
-            .get_or_spawn_announcer(route)?
-            .request_advertisement(route.prefix(), advertisement_without_ticket(route))?)
+        let Some(announcer) = self.announcers.get(&route.speaker_sharing_key()) else {
+            return Ok(());
+        };
+        Ok(announcer.request_advertisement(route.prefix(), advertisement_without_ticket(route))?)
     }
 
     /// After a change of settings, withdraws the routes that no ticket has any more, including
@@ -95,19 +110,17 @@ impl RouteAnnouncers {
         let in_use: BTreeSet<String> =
             in_use.iter().map(|route| route.speaker_sharing_key()).collect();
         self.announcers.retain(|speaker, _| in_use.contains(speaker));
+        self.repair.withdrawn_routes.clear();
     }
 
     /// Returns the last known state of a route.
     pub(crate) fn route_view(&self, route: &RouteConfig) -> RouteView {
-        match self.announcers.get(&route.speaker_sharing_key()) {
-            Some(announcer) => {
-                diagnostics::route_view(route, announcer.cached_route_status(route.prefix()))
-            }
-            None => diagnostics::failed_route_view(
-                route,
-                "the route has no announcer; see the agent's log",
-            ),
-        }
+        let key = route.speaker_sharing_key();
+        let Some(announcer) = self.announcers.get(&key) else {
+            let reason = self.repair.start_errors.get(&key).map(String::as_str);
+            return diagnostics::failed_route_view(route, reason.unwrap_or("it has no announcer"));
+        };
+        diagnostics::route_view(route, announcer.cached_route_status(route.prefix()))
     }
 
     /// Describes which protections the route currently provides: routers drop a silent node (L3),
@@ -137,19 +150,42 @@ impl RouteAnnouncers {
     ) -> Result<&Announcer, RouteUpdateError> {
         let key = route.speaker_sharing_key();
         if !self.announcers.contains_key(&key) {
-            let backend = route.load_backend_settings()?;
-            // A routing daemon sends its own keepalives.
-            let _runtime = match (&backend, &mut self.speaker_thread) {
-                (Backend::Daemon(_), _) => None,
-                (_, Some(thread)) => Some(thread.handle().enter()),
-                (_, vacant @ None) => Some(vacant.insert(SpeakerThread::spawn()?).handle().enter()),
-            };
-            let running: Vec<_> = self.announcers.values().collect();
-            let announcer = Announcer::spawn_sharing(backend, &running)?;
-            self.announcers.insert(key.clone(), announcer);
+            self.spawn_announcer(&key, route.load_backend_settings()?)?;
         }
         Ok(&self.announcers[&key])
     }
+
+    fn spawn_announcer(&mut self, key: &str, backend: Backend) -> Result<(), RouteUpdateError> {
+        // A routing daemon sends its own keepalives.
+        let _runtime = match (&backend, &mut self.speaker_thread) {
+            (Backend::Daemon(_), _) => None,
+            (_, Some(thread)) => Some(thread.handle().enter()),
+            (_, vacant @ None) => Some(vacant.insert(SpeakerThread::spawn()?).handle().enter()),
+        };
+        let running: Vec<_> = self.announcers.values().collect();
+        let announcer = Announcer::spawn_sharing(backend, &running)?;
+        self.announcers.insert(key.to_owned(), announcer);
+        Ok(())
+    }
+}
+
+/// Starts to withdraw the routes that routing daemons announce for a dead or frozen agent. The
+/// tasks end by `deadline`. A failure is only logged, because it must not lead to the last resort.
+pub(crate) fn spawn_emergency_withdrawals(
+    routes: &[RouteConfig],
+    deadline: Instant,
+) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    for route in routes {
+        let RouteConfig::Router(router) = route else { continue };
+        let (Ok(config), prefix) = (router.to_daemon_config(), route.prefix()) else { continue };
+        tasks.spawn(async move {
+            if let Err(reason) = config.withdraw_for_failed_owner(prefix, deadline).await {
+                tracing::warn!(%prefix, %reason, "cannot confirm the withdrawal of a route");
+            }
+        });
+    }
+    tasks
 }
 
 fn advertisement_without_ticket(route: &RouteConfig) -> Advertisement {

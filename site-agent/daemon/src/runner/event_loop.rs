@@ -171,6 +171,7 @@ pub(super) struct RunnerTask {
     pub(super) reported_readiness: Option<Readiness>,
     pub(super) is_readiness_report_deferred: bool,
     pub(super) next_liveness_probe_at: HolderTime,
+    pub(super) next_route_sweep_at: HolderTime,
     pub(super) is_probing_liveness: bool,
     pub(super) is_extending_leases: bool,
     pub(super) is_extension_outdated: bool,
@@ -201,11 +202,13 @@ impl RunnerTask {
         let endpoints = Endpoints::new(config);
         let mut reconciler = super::reconcile::build_reconciler(&executor, &*backend);
         reconciler.spawn_repair_task(endpoints.address_repair.clone());
+        reconciler.spawn_repair_task(endpoints.route_announcers.repair_target());
         let dns_names = DnsNames::default();
         reconciler.spawn_repair_task(NameRepairTarget::new(dns_names.clone()));
         Self {
             reconciler,
             dns_names,
+            next_route_sweep_at: now,
             are_reconciler_units_stale: true,
             backend,
             site_monitor: monitor,

@@ -18,6 +18,7 @@
 //! | `endpoints` | kernel gate and address (L1), routes (L3, L4) |
 //! | `dns` | writes, repairs and tests DNS names (L4) |
 //! | `reconcile` | connects the reconciler, which restores gates, drop-ins and egress rules |
+//! | `route_sweep` | repairs routes, and withdraws those that outlast their ticket |
 //! | `site_monitor` | compares the backend's observations with the desired state |
 //! | `adoption` | keeps addresses and followers alive while a restarted agent takes over |
 //! | `last_lease` | keeps the lease's deadline across a restart |
@@ -48,6 +49,7 @@ mod readiness;
 mod reconcile;
 mod removed;
 mod root_fs;
+mod route_sweep;
 mod settings;
 mod site_monitor;
 mod stop_ticket;

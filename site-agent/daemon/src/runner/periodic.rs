@@ -35,6 +35,7 @@ impl RunnerTask {
             self.next_liveness_probe_at = now + self.timing.renew_interval / 2;
             self.spawn_liveness_probe();
         }
+        self.sweep_routes(now);
         self.spawn_process_scan();
         self.handle_late_dns_updates(now);
         self.poll_cluster(now);

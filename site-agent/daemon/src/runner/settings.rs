@@ -161,8 +161,11 @@ impl TicketSettings {
         }
         let routes = ticket.routes();
         let has_endpoints = ticket.has_endpoint();
-        let has_dependents =
-            !specs.is_empty() || ticket.data.is_some() || !ticket.addresses.is_empty();
+        // Only the guard can withdraw a routing daemon's route for a dead agent.
+        let has_dependents = !specs.is_empty()
+            || !ticket.routers.is_empty()
+            || ticket.data.is_some()
+            || !ticket.addresses.is_empty();
         // Pacemaker needs this agent's guard, because it would keep resources running after the
         // lease has ended. Tierce's own nodes have their own guards.
         let cluster_needs_guard = cluster.is_some() && !backend.enforces_leases();

@@ -3,7 +3,7 @@
 //! The agent is dead, frozen or starved, and may have been in the middle of anything. One of its
 //! starts may still be running, and could bring a service up after the stop. So this program:
 //!
-//! 1. shuts the gate;
+//! 1. shuts the gate, and withdraws the routes that routing daemons announce;
 //! 2. stops all resources in reverse order, and kills their cgroups halfway through the budget;
 //! 3. kills the ticket's processes that have no cgroup (an in-memory store that has been demoted is
 //!    spared, because killing it would lose its data);
@@ -83,11 +83,14 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     };
 
     let mut endpoints = Endpoints::new(config);
-    // Shut only the gate and the address. Routes and DNS are left out, because the sessions with
-    // routers and name servers belong to the agent's process.
+    // Shut only the gate and the address. The sessions of the built-in speakers and with name
+    // servers belong to the agent's process.
     let local = TicketSettings { routes: Vec::new(), dns: Vec::new(), ..settings.clone() };
     endpoints.prepare_for_ticket(&local);
     let shut_result = endpoints.shut(&local);
+    let withdrawal_deadline = tokio::time::Instant::now() + settings.plan.stop_budget / 2;
+    let withdrawals =
+        crate::routes::spawn_emergency_withdrawals(&settings.routes, withdrawal_deadline);
     super::trial::abort_running_trial(config);
     let _emergency_lock =
         lock_with_timeout(&emergency_stop_lock_path(executor.settings(), name), Duration::ZERO)
@@ -151,7 +154,9 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     {
         kill_leftover_processes(config, name, |_| false);
     }
-    stop.confirm().await.map_err(|error| may_still_run("a resource", error.to_string()))?;
+    let stop_result = stop.confirm().await;
+    withdrawals.join_all().await;
+    stop_result.map_err(|error| may_still_run("a resource", error.to_string()))?;
     demotion_error.map_or(cluster_result, Err)?;
     shut_result.map_err(|reason| may_still_run("the service address", reason.to_string()))
 }

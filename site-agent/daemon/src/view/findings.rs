@@ -22,6 +22,7 @@ use tierce_ticket::report::{Fault, TicketRecord};
 use super::AgentSnapshot;
 use super::status::no_majority_remedy;
 use crate::capabilities;
+use crate::endpoint_report::unsafe_standby_route_finding;
 use crate::health::is_site_fit;
 use crate::runner::RunPhase;
 
@@ -77,6 +78,7 @@ impl AgentSnapshot {
                     sites.iter().filter_map(|site| self.standby_fault_finding(ticket, site)),
                 );
                 findings.extend(self.no_failover_finding(ticket, &sites));
+                findings.extend(unsafe_standby_route_finding(ticket, &sites));
             }
         } else {
             findings.extend(self.findings_without_majority(tickets));

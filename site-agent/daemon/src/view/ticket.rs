@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_api::control::{PolicyView, ServiceStartView, TicketState, TicketView};
+use tierce_api::check::{Check, CheckOutcome};
+use tierce_api::control::{PolicyView, RouteView, ServiceStartView, TicketState, TicketView};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::Span;
 use tierce_remedy::{Remedy, Tierce, remedy};
@@ -19,6 +20,7 @@ use tierce_ticket::registry::{
 use tierce_ticket::report::TicketRecord;
 
 use super::AgentSnapshot;
+use crate::endpoint_report::unsafe_standby_route_finding;
 use crate::format::{format_duration, format_utc, saturating_millis};
 use crate::runner::{LocalTicketStatus, RunPhase};
 
@@ -97,7 +99,9 @@ impl AgentSnapshot {
             proof,
             held_in_place: matches!(ticket.hold, Some(Hold::Operator(_))),
             starts: collect_by_site(ticket, start_report_view),
-            routes: status.map(|r| r.routes.clone()).unwrap_or_default(),
+            routes: status
+                .map(|r| self.add_cross_site_checks(ticket, r.routes.clone()))
+                .unwrap_or_default(),
             copies: self.copy_views(ticket),
             drilled_at: ticket.last_drill_time(),
             move_durations_ms: collect_by_site(ticket, |record| {
@@ -112,6 +116,15 @@ impl AgentSnapshot {
                 .collect(),
             samba: collect_by_site(ticket, |record| record.samba.clone()),
         }
+    }
+
+    /// Makes `tierce route test` fail for a fault that only a comparison of the sites shows.
+    fn add_cross_site_checks(&self, ticket: &Ticket, mut routes: Vec<RouteView>) -> Vec<RouteView> {
+        if let Some(route) = routes.first_mut() {
+            let finding = unsafe_standby_route_finding(ticket, &self.member_state.voting_sites());
+            route.checks.extend(finding.map(|f| Check::new("standby route", CheckOutcome::Bad(f))));
+        }
+        routes
     }
 
     fn summarize_state(&self, ticket: &Ticket) -> TicketStateSummary {

@@ -53,6 +53,14 @@ pub enum RepairSubject {
     Address(std::net::IpAddr),
     /// Holds the DNS name.
     Name(String),
+    /// A routing daemon had lost or changed the route for this prefix.
+    Route(String),
+    /// A routing daemon announced this prefix without the ticket.
+    StrayRoute(String),
+    /// The announcer of this prefix has started after a failure.
+    Announcer(String),
+    /// The announcer of this prefix has got a new key.
+    RoutingKey(String),
     /// Holds the unit name.
     DropIn(String),
     /// Holds the resource id, and the part of its containment that was restored.
@@ -65,6 +73,16 @@ impl fmt::Display for Repair {
             RepairSubject::Gate(address) => write!(f, "the gate of {address}"),
             RepairSubject::Address(address) => write!(f, "the service address {address}"),
             RepairSubject::Name(name) => write!(f, "the DNS name {name}"),
+            RepairSubject::Route(prefix) => write!(f, "the route for {prefix}"),
+            RepairSubject::StrayRoute(prefix) => {
+                return write!(f, "the route for {prefix} had returned, and has been withdrawn");
+            }
+            RepairSubject::Announcer(prefix) => {
+                return write!(f, "the announcer of {prefix} has started after a failure");
+            }
+            RepairSubject::RoutingKey(prefix) => {
+                return write!(f, "the announcer of {prefix} has read a changed key file");
+            }
             RepairSubject::DropIn(unit) => write!(f, "the drop-in of {unit}"),
             RepairSubject::Cgroup(resource, part) => write!(f, "the {part} of {resource}"),
         }?;

@@ -57,9 +57,10 @@ fn send_route_request(
         IpAddr::V4(address) => (AF_INET, address.octets().to_vec()),
         IpAddr::V6(address) => (AF_INET6, address.octets().to_vec()),
     };
-    let scope = if metric.is_some() { 0 } else { RT_SCOPE_NOWHERE };
-    let header =
-        [family, prefix.prefix_len(), 0, 0, 0, RTPROT_TIERCE, scope, RTN_BLACKHOLE, 0, 0, 0, 0];
+    // A deletion matches any protocol and type, so that it also removes a route added by hand.
+    let (protocol, scope, kind) =
+        if metric.is_some() { (RTPROT_TIERCE, 0, RTN_BLACKHOLE) } else { (0, RT_SCOPE_NOWHERE, 0) };
+    let header = [family, prefix.prefix_len(), 0, 0, 0, protocol, scope, kind, 0, 0, 0, 0];
     let out = &mut socket.request_buffer;
     out.clear();
     out.start_message(message_type, NLM_F_REQUEST | NLM_F_ACK | flags, seq, &header);

@@ -7,8 +7,8 @@
 //! Somebody's unfinished edit would go live, or a typing error would keep the service from moving.
 //!
 //! With a kernel table, BIRD learns a route at once, replaces it in place, and finds it again
-//! after a restart. This has two costs. The route outlives an agent that has died, which the gate
-//! and newer terms must cover anyway. And communities and next hops must be set in the filter.
+//! after a restart. This has two costs. The route outlives an agent that has died, until the guard
+//! removes it. And communities and next hops must be set in the filter.
 
 mod kernel;
 pub mod reply;
@@ -68,13 +68,17 @@ fn bird_table_name(prefix: IpNet) -> &'static str {
 pub(crate) fn required_config_lines(settings: &BirdSettings, prefix: IpNet) -> String {
     let (name, family, kernel_table) =
         (bird_table_name(prefix), family_name(prefix), settings.kernel_table);
-    let master = family.replace("ipv", "master");
+    let master = family.replace("ipv", settings.vrf.as_deref().unwrap_or("master"));
+    let vrf_note = settings.vrf.as_ref().map_or_else(String::new, |vrf| {
+        format!("# {master} stands for the table of the protocols that have `vrf \"{vrf}\"`.\n")
+    });
     let (metric, kind) = match settings.protocol {
         RoutingProtocol::Bgp => ("bgp_med", "bgp"),
-        RoutingProtocol::Ospf => ("ospf_metric2", "ospf"),
+        RoutingProtocol::Ospf if prefix.addr().is_ipv4() => ("ospf_metric2", "ospf"),
+        RoutingProtocol::Ospf => ("ospf_metric2", "ospf v3"),
     };
     format!(
-        "{family} table {name};\n\
+        "{vrf_note}{family} table {name};\n\
          protocol kernel {name}_kernel {{\n  \
            kernel table {kernel_table};\n  learn;\n  scan time 10;\n  \
            {family} {{\n    table {name};\n    \
@@ -83,12 +87,40 @@ pub(crate) fn required_config_lines(settings: &BirdSettings, prefix: IpNet) -> S
          protocol pipe {name}_pipe {{\n  \
            table {name};\n  peer table {master};\n  import none;\n  export all;\n}}\n\
          # First in the export filter of each protocol {kind} towards a neighbour \
-         (communities can\n\
-         # be added here as well):\n\
+         (set communities\n\
+         # and prepending here too, with bgp_community.add and bgp_path.prepend):\n\
          #   if proto = \"{name}_kernel\" then {{ {metric} = krt_window; accept; }}\n\
          # First in the export filter of the other protocols kernel:\n\
          #   if proto = \"{name}_kernel\" then reject;\n"
     )
+}
+
+pub(crate) fn reject_unsupported_route(
+    route: &Route,
+    protocol: RoutingProtocol,
+) -> Result<(), RouterError> {
+    let unsupported = |feature: String, remedy| {
+        Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature, remedy })
+    };
+    if !route.communities.is_empty() {
+        return unsupported(
+            "communities".to_owned(),
+            "use `bgp_community.add((65000, 1));` in the export filter",
+        );
+    }
+    if route.next_hop.is_some() {
+        return unsupported("a next hop".to_owned(), "set `next hop address` on the channel");
+    }
+    match protocol {
+        RoutingProtocol::Ospf if !OSPF_METRIC_RANGE.contains(&route.metric) => {
+            unsupported(format!("metric {}", route.metric), "OSPF metrics range from 1 to 16777214")
+        }
+        // The metric is stored as the kernel route's `window` attribute, where 0 means "unset".
+        RoutingProtocol::Bgp if route.metric == 0 => {
+            unsupported("metric 0".to_owned(), "configure a higher base of the metric")
+        }
+        _ => Ok(()),
+    }
 }
 
 impl BirdClient {
@@ -122,7 +154,7 @@ impl BirdClient {
         route: &Route,
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        self.reject_unsupported_route(route)?;
+        reject_unsupported_route(route, self.settings.protocol)?;
         let (prefix, kernel_table) = (route.prefix, self.settings.kernel_table);
         kernel::replace_route(kernel_table, prefix, route.metric)
             .map_err(|errno| kernel_error(&self.settings, prefix, errno))?;
@@ -133,29 +165,6 @@ impl BirdClient {
             remove_kernel_route(&self.settings, prefix)?;
         }
         result
-    }
-
-    fn reject_unsupported_route(&self, route: &Route) -> Result<(), RouterError> {
-        let unsupported = |feature: String, remedy| {
-            Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature, remedy })
-        };
-        if !route.communities.is_empty() {
-            return unsupported("communities".to_owned(), "add them in the export filter");
-        }
-        if route.next_hop.is_some() {
-            return unsupported("a next hop".to_owned(), "set `next hop address` on the channel");
-        }
-        match self.settings.protocol {
-            RoutingProtocol::Ospf if !OSPF_METRIC_RANGE.contains(&route.metric) => unsupported(
-                format!("metric {}", route.metric),
-                "OSPF metrics range from 1 to 16777214",
-            ),
-            // The metric is stored as the kernel route's `window` attribute, where 0 means "unset".
-            RoutingProtocol::Bgp if route.metric == 0 => {
-                unsupported("metric 0".to_owned(), "configure a higher base of the metric")
-            }
-            _ => Ok(()),
-        }
     }
 
     /// The route must already be in the kernel table. Returns `RouterError::MissingConfig` if BIRD
@@ -226,8 +235,15 @@ impl BirdClient {
         };
         let names = &self.settings.protocol_names;
         protocols.retain(|protocol| {
-            let named = names.is_empty() || names.contains(&protocol.name);
-            named && protocol.kind == kind && protocol.channel_lines(family_name(prefix)).is_some()
+            let vrf = protocol.detail_value("VRF").filter(|vrf| *vrf != "default");
+            let is_selected = if names.is_empty() {
+                vrf == self.settings.vrf.as_deref()
+            } else {
+                names.contains(&protocol.name)
+            };
+            is_selected
+                && protocol.kind == kind
+                && protocol.channel_lines(family_name(prefix)).is_some()
         });
         protocols.truncate(MAX_EXAMINED_PEERS);
         protocols
@@ -270,10 +286,11 @@ impl BirdClient {
             // sent, and `show route ... export` shows its attributes after the export filter.
             let exported =
                 self.query(&format!("show route {prefix} exported {name}"), deadline).await?;
-            if !exported.is_not_found() {
+            if exported.has_route() {
                 let command = format!("show route {prefix} export {name} all");
-                peer.advertised_metric =
-                    self.query(&command, deadline).await?.numeric_attribute("BGP.med");
+                let med = self.query(&command, deadline).await?.numeric_attribute("BGP.med");
+                // The neighbour treats a missing MED as 0, the best value.
+                peer.advertised_metric = Some(med.unwrap_or(0));
             }
         }
         Ok(peer)
@@ -299,6 +316,16 @@ impl BirdClient {
         Ok(neighbours.ospf_neighbours().into_iter().take(MAX_EXAMINED_PEERS).map(peer).collect())
     }
 
+    pub(crate) async fn originates(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<bool, RouterError> {
+        let is_learnt = "source ~ [RTS_BGP, RTS_OSPF, RTS_OSPF_IA, RTS_OSPF_EXT1, RTS_OSPF_EXT2]";
+        let command = format!("show route {prefix} table all where !({is_learnt})");
+        Ok(self.query(&command, deadline).await?.has_route())
+    }
+
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
@@ -320,8 +347,8 @@ impl BirdClient {
             let belongs_to_protocol =
                 |peer: &&PeerExportStatus| peer.name == protocol.name || protocol.kind == "OSPF";
             let mut peers = report.peers.iter().filter(belongs_to_protocol);
-            let is_withheld =
-                is_learnt && peers.any(|peer| peer.is_up && peer.advertised_metric.is_none());
+            let is_withheld = is_learnt
+                && peers.any(|peer| peer.is_up && peer.advertised_metric.unwrap_or(0) == 0);
             assessments.push(assess_graceful_restart(&protocol));
             assessments.push(assess_export_policy(&protocol, prefix, is_withheld));
         }

@@ -64,6 +64,11 @@ impl Reply {
         matches!(self.code, 8_001 | 8_003)
     }
 
+    /// Expects the reply to `show route`. If a filter rejects all routes, that reply is empty.
+    pub fn has_route(&self) -> bool {
+        self.lines.iter().any(|line| line.code == 1_007)
+    }
+
     pub fn error_message(&self) -> Option<&str> {
         let last = self.lines.last().filter(|_| self.code >= 8_000)?;
         Some(last.text.trim())

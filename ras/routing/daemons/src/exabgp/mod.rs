@@ -39,6 +39,17 @@ pub(crate) fn required_config_lines(settings: &ExaBgpSettings, prefix: IpNet) ->
     )
 }
 
+fn withdraw_command(prefix: IpNet) -> String {
+    format!("withdraw route {prefix} next-hop self")
+}
+
+pub(crate) fn send_unconfirmed_withdrawal(
+    settings: &ExaBgpSettings,
+    prefix: IpNet,
+) -> Result<(), RouterError> {
+    pipes::send_without_lock(&settings.pipe_path_prefix, &withdraw_command(prefix))
+}
+
 impl ExaBgpClient {
     pub(crate) async fn open(
         settings: &ExaBgpSettings,
@@ -112,9 +123,16 @@ impl ExaBgpClient {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        self.run_command(&format!("withdraw route {prefix} next-hop self"), deadline)
-            .await
-            .map(drop)
+        self.run_command(&withdraw_command(prefix), deadline).await.map(drop)
+    }
+
+    /// ExaBGP never passes a neighbour's route on, so all that it exports starts here.
+    pub(crate) async fn originates(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<bool, RouterError> {
+        Ok(self.query_exports(prefix, deadline).await?.has_advertised_route())
     }
 
     /// Omits neighbours for which the prefix's address family is not enabled.

@@ -7,7 +7,9 @@
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::io::Write as _;
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -203,6 +205,16 @@ impl ControlPipes {
             }
         }
     }
+}
+
+/// Leaves the response in the pipe, where the next client discards it. A short write to a pipe is
+/// atomic, so the command cannot mix with that of another client.
+pub(super) fn send_without_lock(path: &Path, command: &str) -> Result<(), RouterError> {
+    let input = append_extension(path, "in");
+    let pipe = File::options().write(true).custom_flags(nix::libc::O_NONBLOCK).open(&input);
+    pipe.map_err(|error| map_open_error(DAEMON_NAME, &input, &error))?
+        .write_all(format!("{command}\n").as_bytes())
+        .map_err(|_| RouterError::WriteTimeout { daemon: DAEMON_NAME })
 }
 
 fn append_extension(path: &Path, extension: &str) -> PathBuf {

@@ -21,9 +21,26 @@ pub fn family_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
+/// Returns ` vrf NAME`, or nothing for the default VRF.
+pub fn vrf_argument(vrf: Option<&str>) -> String {
+    vrf.map_or_else(String::new, |vrf| format!(" vrf {vrf}"))
+}
+
+/// Returns the line that opens the OSPF instance for the address family of `prefix`.
+pub fn ospf_instance_line(prefix: IpNet, vrf: Option<&str>) -> String {
+    let protocol = if prefix.addr().is_ipv4() { "ospf" } else { "ospf6" };
+    format!("router {protocol}{}", vrf_argument(vrf))
+}
+
+/// The word with which prefix lists and `show` commands name the address family.
+pub fn ip_keyword(prefix: IpNet) -> &'static str {
+    if prefix.addr().is_ipv4() { "ip" } else { "ipv6" }
+}
+
 /// Returns the commands that write a route map for the prefix and attach it to a `network` line.
 /// Repeating that line makes bgpd apply the map at once; otherwise bgpd would wait 5 s.
-pub fn bgp_announce_commands(route: &Route) -> Vec<String> {
+/// `instance_line` opens the BGP instance, such as `router bgp 65001 vrf red`.
+pub fn bgp_announce_commands(route: &Route, instance_line: String) -> Vec<String> {
     let (map, family) = (policy_name(route.prefix), family_name(route.prefix));
     let mut lines =
         vec![format!("route-map {map} permit 10"), format!("set metric {}", route.metric)];
@@ -36,16 +53,16 @@ pub fn bgp_announce_commands(route: &Route) -> Vec<String> {
         None => lines.push("no set ip next-hop".to_owned()),
     }
     lines.push("exit".to_owned());
-    lines.push("router bgp".to_owned());
+    lines.push(instance_line);
     lines.push(format!("address-family {family} unicast"));
     lines.push(format!("network {} route-map {map}", route.prefix));
     lines
 }
 
 /// The commands remove both the `network` line and its route map.
-pub fn bgp_withdraw_commands(prefix: IpNet) -> Vec<String> {
+pub fn bgp_withdraw_commands(prefix: IpNet, instance_line: String) -> Vec<String> {
     vec![
-        "router bgp".to_owned(),
+        instance_line,
         format!("address-family {} unicast", family_name(prefix)),
         format!("no network {prefix}"),
         "exit".to_owned(),
@@ -57,6 +74,8 @@ pub fn bgp_withdraw_commands(prefix: IpNet) -> Vec<String> {
 /// The `redistribute connected` setup in ospfd's running configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OspfRedistributionConfig {
+    /// The line that opens the instance, such as `router ospf vrf red`.
+    pub instance_line: String,
     pub redistribute_line: Option<String>,
     /// The map's entries by sequence number, with the prefix list that each matches.
     pub route_map_entries: BTreeMap<u32, Option<String>>,
@@ -66,25 +85,29 @@ pub struct OspfRedistributionConfig {
 
 impl OspfRedistributionConfig {
     /// `config` is the output of `show running-config`.
-    pub fn parse(config: &str, map: &str) -> Self {
-        let mut redistribution = Self::default();
-        let mut entry = None;
+    pub fn parse(config: &str, map: &str, instance_line: &str) -> Self {
+        let mut redistribution =
+            Self { instance_line: instance_line.to_owned(), ..Self::default() };
+        let (mut entry, mut is_in_instance) = (None, false);
         for line in config.lines() {
             let fields: Vec<&str> = line.split_whitespace().collect();
             match fields.as_slice() {
+                ["router", ..] => is_in_instance = line.trim() == instance_line,
                 ["redistribute", "connected", options @ ..]
-                    if options.ends_with(&["route-map", map]) =>
+                    if is_in_instance && options.ends_with(&["route-map", map]) =>
                 {
                     redistribution.redistribute_line = Some(fields.join(" "));
                 }
-                ["graceful-restart", rest @ ..] if rest.first() != Some(&"helper") => {
+                ["graceful-restart", rest @ ..]
+                    if is_in_instance && rest.first() != Some(&"helper") =>
+                {
                     redistribution.requests_graceful_restart = true;
                 }
                 ["route-map", name, _, sequence] if *name == map => {
                     entry = sequence.parse().ok();
                     redistribution.route_map_entries.extend(entry.map(|sequence| (sequence, None)));
                 }
-                ["match", "ip", "address", "prefix-list", list] => {
+                ["match", "ip" | "ipv6", "address", "prefix-list", list] => {
                     if let Some(entry) =
                         entry.and_then(|entry| redistribution.route_map_entries.get_mut(&entry))
                     {
@@ -118,19 +141,20 @@ impl OspfRedistributionConfig {
 
     /// Returns the commands that set the prefix's metric in the route map `map`. They repeat the
     /// `redistribute` line, because ospfd would otherwise wait 5 s before it applies the change.
+    /// ospf6d waits in any case.
     /// Returns `None` if that line is missing or no sequence number is free.
     pub fn announce_commands(&self, map: &str, prefix: IpNet, metric: u32) -> Option<Vec<String>> {
-        let list = policy_name(prefix);
+        let (list, ip) = (policy_name(prefix), ip_keyword(prefix));
         let sequence =
             self.sequence_for_prefix(prefix).or_else(|| self.find_free_sequence(prefix))?;
         Some(vec![
-            format!("ip prefix-list {list} seq 5 permit {prefix}"),
+            format!("{ip} prefix-list {list} seq 5 permit {prefix}"),
             format!("route-map {map} permit {sequence}"),
-            format!("match ip address prefix-list {list}"),
+            format!("match {ip} address prefix-list {list}"),
             format!("set metric {metric}"),
             "set metric-type type-2".to_owned(),
             "exit".to_owned(),
-            "router ospf".to_owned(),
+            self.instance_line.clone(),
             self.redistribute_line.clone()?,
         ])
     }
@@ -140,8 +164,8 @@ impl OspfRedistributionConfig {
         let sequence = self.sequence_for_prefix(prefix)?;
         Some(vec![
             format!("no route-map {map} permit {sequence}"),
-            format!("no ip prefix-list {}", policy_name(prefix)),
-            "router ospf".to_owned(),
+            format!("no {} prefix-list {}", ip_keyword(prefix), policy_name(prefix)),
+            self.instance_line.clone(),
             self.redistribute_line.clone()?,
         ])
     }
@@ -160,7 +184,8 @@ mod tests {
 
     #[test]
     fn finds_existing_entry_and_preserves_foreign_entries() {
-        let redistribution = OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "tierce");
+        let redistribution =
+            OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "tierce", "router ospf");
         let (old, new) = ("192.0.2.10/32".parse().unwrap(), "192.0.2.11/32".parse().unwrap());
         assert_eq!(redistribution.route_map_entries.len(), 2);
         assert_eq!(redistribution.sequence_for_prefix(old), Some(1_234));
@@ -177,7 +202,11 @@ mod tests {
 
     #[test]
     fn announce_requires_redistribute_line() {
-        let redistribution = OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "other");
+        let in_vrf =
+            OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "tierce", "router ospf vrf red");
+        assert_eq!(in_vrf.redistribute_line, None);
+        let redistribution =
+            OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "other", "router ospf");
         assert_eq!(redistribution.redistribute_line, None);
         assert_eq!(
             redistribution.announce_commands("other", "192.0.2.11/32".parse().unwrap(), 5),

@@ -1,4 +1,5 @@
-//! Announces routes through FRR, by configuring bgpd or ospfd over the sockets that `vtysh` uses.
+//! Announces routes through FRR, by configuring bgpd, ospfd or ospf6d over the sockets that
+//! `vtysh` uses.
 //!
 //! The only interface of bgpd is its command line. A `network` line with its own route map carries
 //! the term. For a newer term, we change the map and repeat the line. That replaces the route in
@@ -9,10 +10,11 @@
 //! on an interface. One entry in that line's route map sets the metric of the prefix. If the agent
 //! dies, the kernel removes the address when its lifetime ends, and ospfd withdraws the route. So
 //! does bgpd, unless `no bgp network import-check` is set. If an LSA changes twice within a second,
-//! neighbours drop the second change, which then arrives only 5 s later.
+//! neighbours drop the second change, which then arrives only 5 s later. ospf6d works in the same
+//! way, but applies each change of a route map 5 s late.
 //!
 //! These commands change only the running configuration. If an operator types `write memory`, the
-//! current term is saved too. After the next restart it is an old term, and newer ones overrule it.
+//! current term is saved too. After the next restart the agent corrects or withdraws that route.
 
 pub mod commands;
 pub mod show_json;
@@ -26,7 +28,7 @@ use crate::error::RouterError;
 use crate::limits::{MAX_EXAMINED_PEERS, OSPF_METRIC_RANGE};
 use crate::route::{ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route};
 use crate::settings::{FrrSettings, RoutingProtocol};
-use commands::{OspfRedistributionConfig, family_name};
+use commands::{OspfRedistributionConfig, family_name, ospf_instance_line, vrf_argument};
 use show_json::Neighbour;
 use vty::Response;
 
@@ -42,29 +44,35 @@ const STATUS_NO_CHANGE: u8 = 13;
 
 #[derive(Debug)]
 pub(crate) struct FrrClient {
+    /// Each request first selects the daemon for its prefix, because OSPF has one for each family.
     socket: ControlSocket,
+    daemon_name: &'static str,
     settings: FrrSettings,
 }
 
 pub(crate) fn required_config_lines(settings: &FrrSettings, prefix: IpNet) -> String {
     let (family, map) = (family_name(prefix), &settings.route_map);
+    let vrf = settings.vrf.as_deref();
     match settings.protocol {
         RoutingProtocol::Bgp => {
             let (ip, sequence) = if family == "ipv4" { ("ip", 4) } else { ("ipv6", 6) };
+            let instance = vrf.map_or_else(String::new, |vrf| format!(" LOCAL-AS vrf {vrf}"));
             format!(
                 "! Each neighbour that shall have the route needs a policy that lets it out \
                  without\n\
-                 ! setting the metric, and no graceful restart.\n\
+                 ! setting the metric, and no graceful restart. Prepend in that policy.\n\
                  {ip} prefix-list tierce-out permit {prefix}\n\
                  route-map UPSTREAM-OUT permit {sequence}\n \
                  match {ip} address prefix-list tierce-out\nexit\n\
-                 router bgp\n address-family {family} unicast\n  neighbor UPSTREAM activate\n  \
+                 router bgp{instance}\n address-family {family} unicast\n  \
+                 neighbor UPSTREAM activate\n  \
                  neighbor UPSTREAM route-map UPSTREAM-OUT out\n exit-address-family\nexit\n"
             )
         }
         RoutingProtocol::Ospf => format!(
             "! The address itself must not be in an area (no `network` or `ip ospf area` for it).\n\
-             router ospf\n redistribute connected route-map {map}\nexit\n"
+             {}\n redistribute connected route-map {map}\nexit\n",
+            ospf_instance_line(prefix, vrf)
         ),
     }
 }
@@ -74,16 +82,69 @@ impl FrrClient {
         settings: FrrSettings,
         deadline: Instant,
     ) -> Result<Self, RouterError> {
-        let socket = match settings.protocol {
-            RoutingProtocol::Bgp => "bgpd.vty",
-            RoutingProtocol::Ospf => "ospfd.vty",
-        };
-        let control_socket =
-            ControlSocket::connect(&VTY_FRAMING, &settings.socket_dir.join(socket), deadline)
-                .await?;
-        let mut session = Self { socket: control_socket, settings };
+        match settings.protocol {
+            RoutingProtocol::Bgp => Self::connect(settings, "bgpd", deadline).await,
+            // A site may run OSPF for only one address family.
+            RoutingProtocol::Ospf => match Self::connect(settings.clone(), "ospfd", deadline).await
+            {
+                Err(error @ RouterError::Unreachable { .. }) => {
+                    Self::connect(settings, "ospf6d", deadline).await.map_err(|_| error)
+                }
+                result => result,
+            },
+        }
+    }
+
+    async fn connect(
+        settings: FrrSettings,
+        daemon_name: &'static str,
+        deadline: Instant,
+    ) -> Result<Self, RouterError> {
+        let path = settings.socket_dir.join(format!("{daemon_name}.vty"));
+        let socket = ControlSocket::connect(&VTY_FRAMING, &path, deadline).await?;
+        let mut session = Self { socket, daemon_name, settings };
         session.run_command("enable", deadline).await?;
         Ok(session)
+    }
+
+    async fn select_daemon(&mut self, prefix: IpNet, deadline: Instant) -> Result<(), RouterError> {
+        let name = match (self.settings.protocol, prefix) {
+            (RoutingProtocol::Bgp, _) => "bgpd",
+            (RoutingProtocol::Ospf, IpNet::V4(_)) => "ospfd",
+            (RoutingProtocol::Ospf, IpNet::V6(_)) => "ospf6d",
+        };
+        if name != self.daemon_name {
+            *self = Self::connect(self.settings.clone(), name, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `show bgp ARGUMENTS json`, or its OSPF counterpart, in the configured VRF.
+    async fn show_json(
+        &mut self,
+        arguments: &str,
+        deadline: Instant,
+    ) -> Result<String, RouterError> {
+        let protocol = match self.daemon_name {
+            "ospfd" => "ip ospf",
+            "ospf6d" => "ipv6 ospf6",
+            _ => "bgp",
+        };
+        let vrf = vrf_argument(self.settings.vrf.as_deref());
+        self.run_command(&format!("show {protocol}{vrf} {arguments} json"), deadline).await
+    }
+
+    /// bgpd needs the AS number to select an instance, unless it has only one.
+    async fn query_bgp_instance_line(&mut self, deadline: Instant) -> Result<String, RouterError> {
+        let summary = self.show_json("summary", deadline).await?;
+        match (show_json::parse_local_as(&summary), self.settings.vrf.as_deref()) {
+            (Some(asn), vrf) => Ok(format!("router bgp {asn}{}", vrf_argument(vrf))),
+            (None, None) => Ok("router bgp".to_owned()),
+            (None, Some(vrf)) => Err(RouterError::MissingConfig {
+                daemon: DAEMON_NAME,
+                requirement: format!("a BGP neighbour in the VRF {vrf}"),
+            }),
+        }
     }
 
     async fn run_command(
@@ -132,12 +193,17 @@ impl FrrClient {
         deadline: Instant,
     ) -> Result<(), RouterError> {
         reject_unsupported_route(route, self.settings.protocol)?;
+        self.select_daemon(route.prefix, deadline).await?;
         let lines = match self.settings.protocol {
-            RoutingProtocol::Bgp => commands::bgp_announce_commands(route),
+            RoutingProtocol::Bgp => commands::bgp_announce_commands(
+                route,
+                self.query_bgp_instance_line(deadline).await?,
+            ),
             RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
-                let redistribution = self.query_redistribution(deadline).await?;
-                let message = format!("`redistribute connected route-map {map}` in ospfd");
+                let redistribution = self.query_redistribution(route.prefix, deadline).await?;
+                let instance = &redistribution.instance_line;
+                let message = format!("`redistribute connected route-map {map}` in `{instance}`");
                 redistribution.announce_commands(&map, route.prefix, route.metric).ok_or(
                     RouterError::MissingConfig { daemon: DAEMON_NAME, requirement: message },
                 )?
@@ -151,11 +217,15 @@ impl FrrClient {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<(), RouterError> {
+        self.select_daemon(prefix, deadline).await?;
         let lines = match self.settings.protocol {
-            RoutingProtocol::Bgp => Some(commands::bgp_withdraw_commands(prefix)),
+            RoutingProtocol::Bgp => Some(commands::bgp_withdraw_commands(
+                prefix,
+                self.query_bgp_instance_line(deadline).await?,
+            )),
             RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
-                self.query_redistribution(deadline).await?.withdraw_commands(&map, prefix)
+                self.query_redistribution(prefix, deadline).await?.withdraw_commands(&map, prefix)
             }
         };
         match lines {
@@ -166,10 +236,41 @@ impl FrrClient {
 
     async fn query_redistribution(
         &mut self,
+        prefix: IpNet,
         deadline: Instant,
     ) -> Result<OspfRedistributionConfig, RouterError> {
         let config = self.run_command("show running-config", deadline).await?;
-        Ok(OspfRedistributionConfig::parse(&config, &self.settings.route_map))
+        let instance = ospf_instance_line(prefix, self.settings.vrf.as_deref());
+        Ok(OspfRedistributionConfig::parse(&config, &self.settings.route_map, &instance))
+    }
+
+    async fn query_external_metric(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<Option<u32>, RouterError> {
+        let arguments = match prefix {
+            IpNet::V4(_) => "database external self-originate",
+            IpNet::V6(_) => "database as-external self-originated detail",
+        };
+        Ok(show_json::parse_external_metric(&self.show_json(arguments, deadline).await?, prefix))
+    }
+
+    pub(crate) async fn originates(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<bool, RouterError> {
+        self.select_daemon(prefix, deadline).await?;
+        if self.settings.protocol == RoutingProtocol::Ospf {
+            return Ok(self.query_external_metric(prefix, deadline).await?.is_some());
+        }
+        let arguments = format!("{} unicast {prefix}", family_name(prefix));
+        match self.show_json(&arguments, deadline).await {
+            // bgpd gives a warning status if it does not have the prefix.
+            Err(RouterError::Refused { .. }) => Ok(false),
+            paths => Ok(show_json::has_sourced_path(&paths?)),
+        }
     }
 
     async fn query_bgp_neighbours(
@@ -177,7 +278,7 @@ impl FrrClient {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<Vec<Neighbour>, RouterError> {
-        let json = self.run_command("show bgp neighbors json", deadline).await?;
+        let json = self.show_json("neighbors", deadline).await?;
         let mut neighbours = show_json::parse_bgp_neighbours(&json, family_name(prefix));
         neighbours.retain(|neighbour| neighbour.is_queried_family_active);
         neighbours.truncate(MAX_EXAMINED_PEERS);
@@ -189,6 +290,7 @@ impl FrrClient {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<ExportReport, RouterError> {
+        self.select_daemon(prefix, deadline).await?;
         let mut report = ExportReport::default();
         match self.settings.protocol {
             RoutingProtocol::Bgp => {
@@ -197,11 +299,10 @@ impl FrrClient {
                 {
                     let metric = if up {
                         let family = family_name(prefix);
-                        let command = format!(
-                            "show bgp {family} unicast neighbors {name} advertised-routes json"
-                        );
+                        let arguments =
+                            format!("{family} unicast neighbors {name} advertised-routes");
                         show_json::parse_advertised_metric(
-                            &self.run_command(&command, deadline).await?,
+                            &self.show_json(&arguments, deadline).await?,
                             prefix,
                         )
                     } else {
@@ -215,12 +316,8 @@ impl FrrClient {
                 }
             }
             RoutingProtocol::Ospf => {
-                let peers = self.run_command("show ip ospf neighbor json", deadline).await?;
-                let command = "show ip ospf database external self-originate json";
-                let metric = show_json::parse_external_metric(
-                    &self.run_command(command, deadline).await?,
-                    prefix,
-                );
+                let peers = self.show_json("neighbor", deadline).await?;
+                let metric = self.query_external_metric(prefix, deadline).await?;
                 report.peers = show_json::parse_ospf_neighbours(&peers);
                 report.peers.truncate(MAX_EXAMINED_PEERS);
                 for peer in &mut report.peers {
@@ -236,6 +333,7 @@ impl FrrClient {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<Vec<PreflightAssessment>, RouterError> {
+        self.select_daemon(prefix, deadline).await?;
         let mut assessments =
             vec![assess_version(&self.run_command("show version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
@@ -247,14 +345,22 @@ impl FrrClient {
                 assessments.extend(neighbours.iter().map(assess_export_policy));
             }
             RoutingProtocol::Ospf => {
-                let redistribution = self.query_redistribution(deadline).await?;
+                let redistribution = self.query_redistribution(prefix, deadline).await?;
                 assessments.push(assess_redistribution(&redistribution, &self.settings.route_map));
                 assessments.push(assess_ospf_graceful_restart(&redistribution));
-                let command = "show ip ospf database router self-originate json";
-                assessments.push(assess_competing_stub_link(
-                    &self.run_command(command, deadline).await?,
-                    prefix,
-                ));
+                let arguments = match prefix {
+                    IpNet::V4(_) => "database router self-originate",
+                    IpNet::V6(_) => "database intra-prefix self-originated detail",
+                };
+                let database = self.show_json(arguments, deadline).await?;
+                assessments.push(assess_competing_stub_link(&database, prefix));
+                assessments.extend(prefix.addr().is_ipv6().then(|| {
+                    PreflightAssessment::weak(
+                        PreflightCheck::Version,
+                        "ospf6d applies a change 5 s late, so a switch-over takes that much longer",
+                        "use BGP or BIRD if that matters",
+                    )
+                }));
             }
         }
         Ok(assessments)
@@ -266,7 +372,10 @@ fn refusal_error(command: &str, response: Option<Response>) -> RouterError {
     RouterError::Refused { daemon: DAEMON_NAME, command: command.to_owned(), message }
 }
 
-fn reject_unsupported_route(route: &Route, protocol: RoutingProtocol) -> Result<(), RouterError> {
+pub(crate) fn reject_unsupported_route(
+    route: &Route,
+    protocol: RoutingProtocol,
+) -> Result<(), RouterError> {
     let unsupported = |feature: &str, remedy| {
         Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature: feature.to_owned(), remedy })
     };
@@ -276,9 +385,6 @@ fn reject_unsupported_route(route: &Route, protocol: RoutingProtocol) -> Result<
         // command to remove it from the route map requires the old value.
         RoutingProtocol::Bgp if is_ipv6 && route.next_hop.is_some() => {
             unsupported("an IPv6 next hop", "set it in the route map of the neighbour")
-        }
-        RoutingProtocol::Ospf if is_ipv6 => {
-            unsupported("IPv6 in OSPF", "use BGP, or BIRD's OSPFv3")
         }
         RoutingProtocol::Ospf if !route.communities.is_empty() || route.next_hop.is_some() => {
             unsupported("communities or a next hop in OSPF", "leave them out")

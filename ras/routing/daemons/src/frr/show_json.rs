@@ -48,44 +48,65 @@ pub fn parse_advertised_metric(json: &str, prefix: IpNet) -> Option<u32> {
     u32::try_from(metric).ok()
 }
 
-/// Expects the output of `show ip ospf neighbor json`. A peer is up if its adjacency is Full.
+/// Expects the output of `show bgp summary json`, which is empty without a neighbour.
+pub fn parse_local_as(json: &str) -> Option<u64> {
+    let value: Value = serde_json::from_str(json).ok()?;
+    find_object(&value, &|family| family["as"].is_u64())?["as"].as_u64()
+}
+
+/// Returns true if a path starts at this router. Expects the output of `show bgp … PREFIX json`.
+pub fn has_sourced_path(json: &str) -> bool {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    find_object(&value, &|path| path["sourced"] == true).is_some()
+}
+
+/// Expects the output of `show ip ospf neighbor json` or `show ipv6 ospf6 neighbor json`. A peer
+/// is up if its adjacency is Full.
 pub fn parse_ospf_neighbours(json: &str) -> Vec<PeerExportStatus> {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
-    let neighbours = value.get("neighbors").unwrap_or(&value).as_object().into_iter().flatten();
+    let instance = find_object(&value, &|object| object.get("neighbors").is_some());
+    let neighbours = instance.map_or(&value, |instance| &instance["neighbors"]);
+    let peer = |name: &str, link: &Value| {
+        let state = link.get("nbrState").or_else(|| link.get("state")).and_then(Value::as_str);
+        let is_up = state.is_some_and(|state| state.starts_with("Full"));
+        PeerExportStatus { name: name.to_owned(), is_up, advertised_metric: None }
+    };
+    // ospfd lists the links of each neighbour, and ospf6d has one flat list.
     let mut peers = Vec::new();
-    for (name, links) in neighbours {
-        for link in links.as_array().into_iter().flatten() {
-            let state = link.get("nbrState").or_else(|| link.get("state")).and_then(Value::as_str);
-            let up = state.is_some_and(|state| state.starts_with("Full"));
-            peers.push(PeerExportStatus { name: name.clone(), is_up: up, advertised_metric: None });
-        }
+    for (name, links) in neighbours.as_object().into_iter().flatten() {
+        peers.extend(links.as_array().into_iter().flatten().map(|link| peer(name, link)));
     }
+    let links = neighbours.as_array().into_iter().flatten();
+    peers.extend(links.filter_map(|link| Some(peer(link["neighborId"].as_str()?, link))));
     peers
 }
 
 /// Returns the metric in the external LSA for `prefix`. Expects the output of `show ip ospf
-/// database external … json`. The LSA is searched for at any depth, because the enclosing JSON
-/// differs between FRR versions.
+/// database external … json`, or of its OSPFv3 counterpart. The LSA is searched for at any depth,
+/// because the enclosing JSON differs between FRR versions.
 pub fn parse_external_metric(json: &str, prefix: IpNet) -> Option<u32> {
     let value: Value = serde_json::from_str(json).ok()?;
     let (network, length) = (prefix.network().to_string(), u64::from(prefix.prefix_len()));
     let matches_prefix = |lsa: &Value| {
-        lsa["linkStateId"] == network.as_str()
-            && lsa["networkMask"] == length
-            // Skip an LSA that has reached MaxAge (3,600 s), because it is being withdrawn.
-            && lsa["lsaAge"].as_u64().is_some_and(|age| age < 3_600)
+        let is_for_prefix = lsa["linkStateId"] == network.as_str() && lsa["networkMask"] == length
+            || lsa["prefix"] == prefix.to_string();
+        let age = lsa["lsaAge"].as_u64().or(lsa["age"].as_u64());
+        // Skip an LSA that has reached MaxAge (3,600 s), because it is being withdrawn.
+        is_for_prefix && age.is_some_and(|age| age < 3_600)
     };
     let lsa = find_object(&value, &matches_prefix)?;
     u32::try_from(lsa.get("metric")?.as_u64()?).ok()
 }
 
 /// Returns true if the router also announces `prefix` as a stub link, which OSPF prefers to any
-/// external route. Expects the output of `show ip ospf database router self-originate json`.
+/// external route. Expects the output of `show ip ospf database router self-originate json`, or
+/// the Intra-Prefix LSAs of OSPFv3.
 pub fn has_stub_link(json: &str, prefix: IpNet) -> bool {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
     let (network, mask) = (prefix.network().to_string(), prefix.netmask().to_string());
     let matches_prefix = |link: &Value| {
         link["networkAddress"] == network.as_str() && link["networkMask"] == mask.as_str()
+            || link["prefix"] == prefix.to_string()
     };
     find_object(&value, &matches_prefix).is_some()
 }

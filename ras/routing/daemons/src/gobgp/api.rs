@@ -84,6 +84,9 @@ pub struct Path {
     pub attributes: Vec<Any>,
     #[prost(message, optional, tag = "9")]
     pub family: Option<Family>,
+    /// The neighbour that has sent the path. It is no valid address for a local path.
+    #[prost(string, tag = "15")]
+    pub neighbour_address: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -249,7 +252,7 @@ pub fn build_path(route: &Route) -> Path {
         let communities = route.communities.clone();
         attributes.push(pack_any("CommunitiesAttribute", &CommunitiesAttribute { communities }));
     }
-    Path { nlri: Some(nlri), attributes, family: Some(family) }
+    Path { nlri: Some(nlri), attributes, family: Some(family), ..Path::default() }
 }
 
 pub fn decode_med(path: &Path) -> Option<u32> {

@@ -5,6 +5,8 @@
 
 pub mod api;
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
@@ -211,8 +213,30 @@ impl GoBgpClient {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<Option<u32>, RouterError> {
+        let paths = self.list_paths(api::TABLE_TYPE_ADJ_OUT, neighbour, prefix, deadline).await?;
+        // The neighbour treats a missing MED as 0, the best value.
+        Ok(paths.first().map(|path| api::decode_med(path).unwrap_or(0)))
+    }
+
+    pub(crate) async fn originates(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<bool, RouterError> {
+        let paths = self.list_paths(api::TABLE_TYPE_GLOBAL, "", prefix, deadline).await?;
+        let neighbour = |path: &api::Path| path.neighbour_address.parse::<IpAddr>().ok();
+        Ok(paths.iter().any(|path| neighbour(path).is_none_or(|ip| ip.is_unspecified())))
+    }
+
+    async fn list_paths(
+        &mut self,
+        table_type: i32,
+        neighbour: &str,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<Vec<api::Path>, RouterError> {
         let request = api::ListPathRequest {
-            table_type: api::TABLE_TYPE_ADJ_OUT,
+            table_type,
             neighbour_address: neighbour.to_owned(),
             family: Some(api::unicast_family(prefix)),
             prefixes: vec![api::TableLookupPrefix { prefix: prefix.to_string() }],
@@ -220,11 +244,8 @@ impl GoBgpClient {
         let response: Vec<api::ListPathResponse> =
             self.call_streaming("ListPath", request, deadline).await?;
         let destinations = response.into_iter().filter_map(|response| response.destination);
-        let mut paths = destinations
-            .filter(|destination| destination.prefix == prefix.to_string())
-            .flat_map(|destination| destination.paths);
-        // The neighbour treats a missing MED as 0, the best value.
-        Ok(paths.next().map(|path| api::decode_med(&path).unwrap_or(0)))
+        let destinations = destinations.filter(|found| found.prefix == prefix.to_string());
+        Ok(destinations.flat_map(|destination| destination.paths).collect())
     }
 
     pub(crate) async fn preflight(

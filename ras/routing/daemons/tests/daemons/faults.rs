@@ -218,3 +218,27 @@ fn full_exabgp_pipe_causes_write_timeout() {
         assert!(matches!(error, RouterError::WriteTimeout { .. }), "{error}");
     });
 }
+
+#[test]
+fn exabgp_withdraws_while_a_frozen_client_holds_its_pipes() {
+    let Some(lab) = Lab::new(&["/usr/sbin/exabgp"]) else { return };
+    let site = SiteDaemon::exabgp(&lab, "");
+    lab.run_at_site(async || {
+        site.start();
+        let route = Route::new(parse_prefix(SERVICE_V4), 7);
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+        wait_for_peer_up(&mut router, route.prefix).await;
+        router.announce(&route, default_deadline()).await.unwrap();
+        wait_for("the route", WAIT_TIMEOUT, || lab.metric_at_neighbour(route.prefix) == Some(7));
+        let pipe =
+            std::fs::File::options().read(true).write(true).open(lab.file_path("run/lab.out"));
+        let pipe = pipe.unwrap();
+        pipe.lock().unwrap();
+        site.daemon_settings.send_unconfirmed_withdrawal(route.prefix).unwrap();
+        wait_for("the withdrawal", WAIT_TIMEOUT, || {
+            lab.metric_at_neighbour(route.prefix).is_none()
+        });
+        drop(pipe);
+        assert!(!router.originates(route.prefix, default_deadline()).await.unwrap());
+    });
+}

@@ -19,7 +19,7 @@ use tierce_tests::wait::{Wait, wait_for};
 /// Leaves a wide margin for a busy machine. On an idle one, sessions come up within 5 s.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Enables both BGP (AS 65000) and OSPF, so one neighbour serves all tests.
+/// Enables BGP (AS 65000), OSPFv2 and OSPFv3, so one neighbour serves all tests.
 const NEIGHBOUR_CONFIG: &str = r#"
 router id 10.9.0.2;
 protocol device {}
@@ -35,10 +35,17 @@ protocol ospf v2 inner {
   ipv4 { import all; export none; };
   area 0 { interface "eth0" { type ptp; hello 1; dead 4; retransmit 2; }; };
 }
+protocol ospf v3 inner6 {
+  tick 1;
+  ipv6 { import all; export none; };
+  area 0 { interface "eth0" { type ptp; hello 1; dead 4; retransmit 2; }; };
+}
 "#;
 
 pub(crate) struct Lab {
     pub(crate) site_namespace: Namespace,
+    /// The VRF of the site's link and service addresses.
+    pub(crate) vrf: Option<String>,
     _neighbour_namespace: Namespace,
     dir: tempfile::TempDir,
     _neighbour: DaemonProcess,
@@ -97,7 +104,21 @@ impl Lab {
             "neighbour",
             &bird_command(dir.path(), "neighbour"),
         );
-        Some(Self { site_namespace: site, _neighbour_namespace: other, dir, _neighbour: neighbour })
+        Some(Self {
+            site_namespace: site,
+            vrf: None,
+            _neighbour_namespace: other,
+            dir,
+            _neighbour: neighbour,
+        })
+    }
+
+    /// Keeps only the link's IPv4 address.
+    pub(crate) fn move_site_into_vrf(&mut self, name: &str) {
+        let add = ["link", "add", name, "up", "type", "vrf", "table", "10"];
+        self.site_namespace.run_ip(&add).unwrap();
+        self.site_namespace.run_ip(&["link", "set", "eth0", "master", name]).unwrap();
+        self.vrf = Some(name.to_owned());
     }
 
     pub(crate) fn file_path(&self, name: &str) -> PathBuf {
@@ -170,7 +191,8 @@ impl Lab {
     pub(crate) fn metric_at_neighbour(&self, prefix: IpNet) -> Option<u32> {
         let route = self.query_neighbour(&format!("show route {prefix} all"));
         route.numeric_attribute("BGP.med").or_else(|| {
-            let database = self.query_neighbour("show ospf state all inner");
+            let protocol = if prefix.addr().is_ipv4() { "inner" } else { "inner6" };
+            let database = self.query_neighbour(&format!("show ospf state all {protocol}"));
             database.ospf_external_metric("10.9.0.1", &prefix.to_string())
         })
     }

@@ -62,6 +62,19 @@ fn frr_announces_with_the_term_as_ospf_metric() {
 }
 
 #[test]
+fn bird_announces_by_ospf_v3() {
+    let Some(lab) = Lab::new(&[]) else { return };
+    let site = SiteDaemon::bird(&lab, RoutingProtocol::Ospf, "");
+    assert_route_lifecycles(&lab, &site, &[SERVICE_V6], INITIAL_E2_METRIC);
+}
+
+#[test]
+fn frr_announces_by_ospf_v3() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospf6d"]) else { return };
+    assert_route_lifecycles(&lab, &SiteDaemon::frr_ospf_v3(&lab), &[SERVICE_V6], INITIAL_E2_METRIC);
+}
+
+#[test]
 fn gobgp_announces_with_the_term_as_med() {
     let Some(lab) = Lab::new(&["/usr/bin/gobgpd"]) else { return };
     assert_route_lifecycles(
@@ -136,6 +149,8 @@ async fn assert_route_lifecycle(
     let name = daemon.name();
     let mut router = connect_once_daemon_listens(daemon).await;
     wait_for_peer_up(&mut router, prefix).await;
+    let unannounced = if prefix.addr().is_ipv4() { "192.0.2.99/32" } else { "2001:db8::99/128" };
+    assert!(!router.originates(unannounced.parse().unwrap(), default_deadline()).await.unwrap());
     let assessments = router.preflight(prefix, default_deadline()).await.unwrap();
     println!("{name}: {assessments:#?}");
     assert!(
@@ -149,6 +164,7 @@ async fn assert_route_lifecycle(
     });
     let report = router.query_exports(prefix, default_deadline()).await.unwrap();
     assert_eq!(report.count_peers_with_metric(newest), 1, "{report:?}");
+    assert!(router.originates(prefix, default_deadline()).await.unwrap());
 
     let (terms, pause) = match newest {
         INITIAL_E2_METRIC => (ospf_term_change_count(), Duration::from_millis(5_100)),

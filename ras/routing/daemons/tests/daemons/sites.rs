@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use tierce_routing_daemons::frr::commands::vrf_argument;
 use tierce_routing_daemons::{
     BirdSettings, DaemonSettings, ExaBgpSettings, FrrSettings, GoBgpSettings, IpNet,
     RoutingProtocol,
@@ -58,11 +59,17 @@ impl<'a> SiteDaemon<'a> {
         let daemon = DaemonSettings::Bird(BirdSettings {
             socket: lab.file_path("site.ctl"),
             protocol,
+            vrf: lab.vrf.clone(),
             ..BirdSettings::default()
         });
         let required = [SERVICE_V4, SERVICE_V6]
             .map(|service| daemon.required_config_lines(parse_prefix(service)));
-        lab.write_file("site.conf", &build_bird_config(&required.concat(), protocol, options));
+        let mut config = build_bird_config(&required.concat(), protocol, options);
+        if let Some(vrf) = &lab.vrf {
+            config = format!("ipv4 table {vrf}4;\nipv6 table {vrf}6;\n{config}")
+                .replace(" ipv4 { import none;", &format!(" vrf \"{vrf}\"; ipv4 {{ table {vrf}4;"));
+        }
+        lab.write_file("site.conf", &config);
         Self::new(lab, daemon, "site", lab.bird_command("site"))
     }
 
@@ -84,12 +91,15 @@ impl<'a> SiteDaemon<'a> {
     /// outbound policy.
     pub(crate) fn frr_bgp(lab: &'a Lab, options: &str) -> Self {
         let daemon = add_addresses_and_build_frr_settings(lab, RoutingProtocol::Bgp);
-        let base = "router bgp 65001\n bgp router-id 10.9.0.1\n \
-            neighbor 10.9.0.2 remote-as 65000\n \
-            neighbor 10.9.0.2 timers connect 1\nexit\n";
+        let vrf = vrf_argument(lab.vrf.as_deref());
+        let base = format!(
+            "router bgp 65001{vrf}\n bgp router-id 10.9.0.1\n neighbor 10.9.0.2 remote-as 65000\n \
+             neighbor 10.9.0.2 timers connect 1\nexit\n"
+        );
         let required = [SERVICE_V4, SERVICE_V6]
             .map(|service| daemon.required_config_lines(parse_prefix(service)));
-        let required = required.concat().replace("UPSTREAM ", "10.9.0.2 ");
+        let required =
+            required.concat().replace("UPSTREAM ", "10.9.0.2 ").replace("LOCAL-AS", "65001");
         let rest = if options.is_empty() { &required } else { options };
         lab.write_file("bgpd.conf", &format!("{base}{rest}"));
         Self {
@@ -101,14 +111,29 @@ impl<'a> SiteDaemon<'a> {
     /// `options` are appended to `ospfd.conf`.
     pub(crate) fn frr_ospf(lab: &'a Lab, options: &str) -> Self {
         let daemon = add_addresses_and_build_frr_settings(lab, RoutingProtocol::Ospf);
-        let base = "interface eth0\n ip ospf area 0\n ip ospf network point-to-point\n \
-            ip ospf hello-interval 1\n ip ospf dead-interval 4\n \
-            ip ospf retransmit-interval 1\nexit\nrouter ospf\n \
-            ospf router-id 10.9.0.1\nexit\n";
+        let vrf = vrf_argument(lab.vrf.as_deref());
+        let base = format!(
+            "interface eth0\n ip ospf area 0\n ip ospf network point-to-point\n \
+             ip ospf hello-interval 1\n ip ospf dead-interval 4\n \
+             ip ospf retransmit-interval 1\nexit\nrouter ospf{vrf}\n \
+             ospf router-id 10.9.0.1\nexit\n"
+        );
         let required = daemon.required_config_lines(parse_prefix(SERVICE_V4));
         lab.write_file("ospfd.conf", &format!("{base}{required}{options}"));
         let command = frr_command(lab, "ospfd");
         Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
+    }
+
+    /// Runs ospf6d without ospfd.
+    pub(crate) fn frr_ospf_v3(lab: &'a Lab) -> Self {
+        let daemon = add_addresses_and_build_frr_settings(lab, RoutingProtocol::Ospf);
+        let base = "router ospf6\n ospf6 router-id 10.9.0.1\nexit\ninterface eth0\n \
+            ipv6 ospf6 area 0\n ipv6 ospf6 network point-to-point\n ipv6 ospf6 hello-interval 1\n \
+            ipv6 ospf6 dead-interval 4\n ipv6 ospf6 retransmit-interval 1\nexit\n";
+        let required = daemon.required_config_lines(parse_prefix(SERVICE_V6));
+        lab.write_file("ospf6d.conf", &format!("{base}{required}"));
+        let command = frr_command(lab, "ospf6d");
+        Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospf6d", command) }
     }
 
     /// `options` are appended to the neighbour's section of `gobgp.toml`.
@@ -164,12 +189,16 @@ fn build_bird_config(required: &str, protocol: RoutingProtocol, options: &str) -
             filter("tierce4", "bgp_med"),
             filter("tierce6", "bgp_med")
         ),
-        RoutingProtocol::Ospf => format!(
-            "protocol ospf v2 inner {{\n tick 1; ipv4 {{ {} }};\n \
+        RoutingProtocol::Ospf => [(2, 4), (3, 6)]
+            .map(|(version, family)| {
+                format!(
+                    "protocol ospf v{version} inner{family} {{\n tick 1; ipv{family} {{ {} }};\n \
              area 0 {{ interface \"eth0\" {{ type ptp; hello 1; dead 4; retransmit 2; }}; }};\n\
              }}\n",
-            filter("tierce4", "ospf_metric2")
-        ),
+                    filter(&format!("tierce{family}"), "ospf_metric2")
+                )
+            })
+            .concat(),
     };
     format!(
         "router id 10.9.0.1;\nprotocol device {{}}\nprotocol direct {{ ipv4; ipv6; }}\n{required}\
@@ -180,11 +209,13 @@ fn build_bird_config(required: &str, protocol: RoutingProtocol, options: &str) -
 
 fn add_addresses_and_build_frr_settings(lab: &Lab, protocol: RoutingProtocol) -> DaemonSettings {
     for address in [SERVICE_V4, SERVICE_V6] {
-        lab.site_namespace.run_ip(&["address", "add", address, "dev", "lo"]).unwrap();
+        let device = lab.vrf.as_deref().unwrap_or("lo");
+        lab.site_namespace.run_ip(&["address", "add", address, "dev", device]).unwrap();
     }
     DaemonSettings::Frr(FrrSettings {
         socket_dir: lab.file_path(""),
         protocol,
+        vrf: lab.vrf.clone(),
         ..FrrSettings::default()
     })
 }

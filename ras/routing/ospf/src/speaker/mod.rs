@@ -309,6 +309,10 @@ impl Speaker {
         self.prefix_states.iter().filter_map(announced).collect()
     }
 
+    pub(crate) fn set_auth_keys(&mut self, keys: Vec<crate::OspfAuthKey>) {
+        self.config.auth_keys = keys;
+    }
+
     pub fn anomalies(&self) -> &[Anomaly] {
         &self.anomalies
     }

@@ -1,0 +1,302 @@
+//! Builds this site's report of a ticket's addresses, routes and names, and compares it with those
+//! of the other sites (decision 0082).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use sha2::{Digest as _, Sha256};
+use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_config::{BgpConfig, BgpPeerConfig, Config, RouteConfig, TicketConfig};
+use tierce_remedy::{Tierce, remedy};
+use tierce_routing::IpNet;
+use tierce_ticket::endpoints::{BgpPath, Endpoint, EndpointReport};
+use tierce_ticket::ids::MemberName;
+use tierce_ticket::limits::{MAX_NOTE_BYTES, MAX_REPORTED_NAMES};
+use tierce_ticket::registry::{Registry, Ticket};
+
+/// Parts of the names of resource agents that set an address, a route or a name.
+const ENDPOINT_AGENT_PATTERNS: [&str; 12] = [
+    ":tierce:vip",
+    ":tierce:bgp",
+    ":tierce:ospf",
+    ":tierce:dns",
+    ":IPaddr",
+    ":IPv6addr",
+    ":dnsupdate",
+    ":aws",
+    ":gcp-",
+    ":azure-lb",
+    "move-ip",
+    "floating-ip",
+];
+
+/// This site's reports. Tickets without an entry have the default one.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct EndpointReports {
+    by_ticket: BTreeMap<String, EndpointReport>,
+    default: EndpointReport,
+}
+
+impl EndpointReports {
+    /// The report of a clustered site is partial, because its CIB may have further endpoints.
+    pub(crate) fn new(config: &Config, is_clustered: bool) -> Self {
+        let default = EndpointReport { endpoints: Vec::new(), is_partial: is_clustered };
+        let reports = config.tickets.iter().map(|t| (t, build_report(t, is_clustered)));
+        let reports = reports.filter(|(_, report)| *report != default);
+        Self { by_ticket: reports.map(|(t, report)| (t.name.clone(), report)).collect(), default }
+    }
+
+    /// Returns the report if the ledger needs it. A ticket without endpoints at any site gets none.
+    pub(crate) fn pending_update(
+        &self,
+        ticket: &Ticket,
+        site: &MemberName,
+    ) -> Option<EndpointReport> {
+        let report = self.by_ticket.get(ticket.name.as_str()).unwrap_or(&self.default);
+        let is_needed = !report.endpoints.is_empty()
+            || ticket.records.values().any(|record| record.endpoints.is_some());
+        (is_needed && ticket.endpoint_report(site) != Some(report)).then(|| report.clone())
+    }
+}
+
+fn build_report(ticket: &TicketConfig, is_clustered: bool) -> EndpointReport {
+    let mut endpoints = Vec::new();
+    for address in &ticket.addresses {
+        let prefix_len = address.prefix_len.unwrap_or(IpNet::from(address.ip).prefix_len());
+        endpoints.push(Endpoint::Address { ip: address.ip, prefix_len });
+    }
+    for route in ticket.routes() {
+        let (paths, is_announced_on_standby) = match &route {
+            RouteConfig::Bgp(bgp) => {
+                let path = |peer: &BgpPeerConfig| BgpPath {
+                    local_as: bgp.local_as,
+                    peer_as: peer.remote_as,
+                    policy_checksum: policy_checksum(bgp),
+                };
+                (
+                    bgp.peers.iter().map(path).map(Some).collect(),
+                    bgp.announce_on_standby == Some(true),
+                )
+            }
+            RouteConfig::Ospf(_) | RouteConfig::Router(_) => (vec![None], false),
+        };
+        let (network, prefix_len) = (route.prefix().addr(), route.prefix().prefix_len());
+        for bgp_path in paths {
+            let route = Endpoint::Route { network, prefix_len, bgp_path, is_announced_on_standby };
+            if !endpoints.contains(&route) {
+                endpoints.push(route);
+            }
+        }
+    }
+    for dns in &ticket.dns {
+        let name = dns.name.trim_end_matches('.').to_ascii_lowercase();
+        endpoints.push(Endpoint::Name(name[..name.floor_char_boundary(MAX_NOTE_BYTES)].to_owned()));
+        endpoints.extend(dns.addresses.iter().copied().map(Endpoint::NameTarget));
+    }
+    let manages_endpoint = |agent: &str| ENDPOINT_AGENT_PATTERNS.iter().any(|p| agent.contains(p));
+    let is_partial = is_clustered
+        || endpoints.len() > MAX_REPORTED_NAMES
+        || ticket.resources.iter().any(|resource| manages_endpoint(&resource.agent));
+    endpoints.truncate(MAX_REPORTED_NAMES);
+    EndpointReport { endpoints, is_partial }
+}
+
+fn policy_checksum(bgp: &BgpConfig) -> u32 {
+    let communities: BTreeSet<String> = bgp.communities.iter().copied().map(String::from).collect();
+    let text = format!("{} {}", bgp.prepend.unwrap_or(0), Vec::from_iter(communities).join(" "));
+    let digest = Sha256::digest(text);
+    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
+}
+
+#[derive(Default)]
+struct EndpointsByKind<'a> {
+    /// Each address with the prefix length that it has on its interface.
+    addresses: BTreeSet<IpNet>,
+    routes: BTreeSet<IpNet>,
+    names: BTreeSet<&'a str>,
+    name_targets: Vec<IpAddr>,
+}
+
+impl<'a> EndpointsByKind<'a> {
+    fn new(report: &'a EndpointReport) -> Self {
+        let mut all = Self::default();
+        for endpoint in &report.endpoints {
+            match endpoint {
+                Endpoint::Address { ip, prefix_len } => {
+                    all.addresses.extend(IpNet::new(*ip, *prefix_len));
+                }
+                Endpoint::Route { network, prefix_len, .. } => {
+                    all.routes.extend(IpNet::new(*network, *prefix_len));
+                }
+                Endpoint::Name(name) => _ = all.names.insert(name),
+                Endpoint::NameTarget(ip) => all.name_targets.push(*ip),
+            }
+        }
+        all
+    }
+
+    /// Returns what `other` has and this site needs, and the table that would provide it.
+    fn find_gap(&self, other: &Self) -> Option<(String, &'static str)> {
+        if let Some(name) = other.names.difference(&self.names).next() {
+            return Some((format!("the name {name}"), "[ticket.dns]"));
+        }
+        // Names may lead clients to addresses that belong to this site alone.
+        let is_shared = |ip: &IpAddr| {
+            other.addresses.iter().any(|address| address.addr() == *ip)
+                || other.routes.iter().any(|route| route.contains(ip))
+        };
+        if !self.name_targets.is_empty() && !self.name_targets.iter().any(is_shared) {
+            return None;
+        }
+        let has_address = |wanted: &IpNet| self.addresses.iter().any(|a| a.addr() == wanted.addr());
+        if let Some(address) = find_missing(&self.addresses, &other.addresses, has_address) {
+            return Some((format!("the address {}", address.addr()), "[ticket.address]"));
+        }
+        // The site in whose subnet an address lies needs no route for it. A table that is the same
+        // at both sites is no sign of that, because it may be a copy.
+        let subnets = self.addresses.difference(&other.addresses);
+        let subnets = subnets.filter(|address| address.prefix_len() < address.max_prefix_len());
+        let has_route =
+            |wanted: &IpNet| self.routes.iter().chain(subnets.clone()).any(|r| r.contains(wanted));
+        let route = find_missing(&self.routes, &other.routes, has_route)?;
+        Some((format!("a route for {route}"), "[ticket.bgp], [ticket.ospf] or [ticket.router]"))
+    }
+}
+
+/// Sites may use different values. So a value is missing only if this site also has fewer values in
+/// that address family.
+fn find_missing(
+    own: &BTreeSet<IpNet>,
+    other: &BTreeSet<IpNet>,
+    is_covered: impl Fn(&IpNet) -> bool,
+) -> Option<IpNet> {
+    other.iter().copied().find(|wanted| {
+        let is_same_family = |net: &&IpNet| net.addr().is_ipv4() == wanted.addr().is_ipv4();
+        let count = |set: &BTreeSet<IpNet>| set.iter().filter(is_same_family).count();
+        !is_covered(wanted) && count(own) < count(other)
+    })
+}
+
+/// Returns, by ticket name, an endpoint that another site has and `site` lacks.
+pub(crate) fn find_missing_endpoints(
+    registry: &Registry,
+    site: &MemberName,
+) -> Vec<(String, Finding)> {
+    let sites = registry.voting_site_names();
+    let find_gap = |ticket: &Ticket| {
+        let own = EndpointsByKind::new(ticket.endpoint_report(site).filter(|r| !r.is_partial)?);
+        sites.iter().filter(|other| *other != site).find_map(|other| {
+            let (endpoint, table) =
+                own.find_gap(&EndpointsByKind::new(ticket.endpoint_report(other)?))?;
+            let text = format!("it lacks {endpoint}, which {other} has");
+            let remedy = remedy!("add {table} to agent.toml, then: {}", Tierce::ConfigReload);
+            Some((ticket.name.to_string(), Finding::site_fault(text, remedy)))
+        })
+    };
+    registry.tickets().filter_map(find_gap).collect()
+}
+
+/// Reports a standby route that routers may prefer to the holder's. They reach the MED only if all
+/// routes of the ticket have the same AS path, policy and neighbouring AS.
+pub(crate) fn unsafe_standby_route_finding(
+    ticket: &Ticket,
+    sites: &[MemberName],
+) -> Option<Finding> {
+    let reports = sites.iter().filter_map(|site| Some((site, ticket.endpoint_report(site)?)));
+    let site = find_unsafe_standby(reports)?;
+    let name = &ticket.name;
+    let text = format!(
+        "the standby route of {name} at {site} can attract clients: routes through different \
+         ASes, policies or announcers do not compete by their metric"
+    );
+    let remedy = remedy!("at {site}: remove standby = true, then: {}", Tierce::ConfigReload);
+    let finding = Finding::new(Severity::Degraded, Cause::Config, text, remedy);
+    Some(Finding { ticket: Some(name.to_string()), ..finding })
+}
+
+fn find_unsafe_standby<'a, S: Copy>(
+    reports: impl Iterator<Item = (S, &'a EndpointReport)> + Clone,
+) -> Option<S> {
+    let routes = reports.flat_map(|(site, report)| {
+        report.endpoints.iter().filter_map(move |endpoint| match *endpoint {
+            Endpoint::Route { network, bgp_path, is_announced_on_standby, .. } => {
+                Some((site, network, bgp_path, is_announced_on_standby))
+            }
+            _ => None,
+        })
+    });
+    let has_rival = |network, path| routes.clone().any(|(_, n, p, _)| n == network && p != path);
+    let mut standby_routes = routes.clone().filter(|(.., is_standby)| *is_standby);
+    standby_routes.find(|(_, network, path, _)| has_rival(*network, *path)).map(|(site, ..)| site)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESS: &str = "[[address]]\nip = '192.0.2.10'\n";
+    const ADDRESS_V6: &str = "[[address]]\nip = '2001:db8::10'\n";
+    const BIRD: &str = "[[router]]\ndaemon = 'bird'\nprefix = '192.0.2.10/32'\n";
+    const BIRD_V6: &str = "[[router]]\ndaemon = 'bird'\nprefix = '2001:db8::10/128'\n";
+
+    fn report(tables: &[&str]) -> EndpointReport {
+        build_report(&toml::from_str(&format!("name = 'web'\n{}", tables.concat())).unwrap(), false)
+    }
+
+    fn name(target: &str) -> String {
+        format!("[[dns]]\nzone = 'test'\nname = 'Web.test.'\naddresses = ['{target}']\n")
+    }
+
+    fn bgp(keys: &str, peer_as: u32) -> String {
+        format!(
+            "[bgp]\nlocal-as = 65001\nrouter-id = '10.0.0.1'\nprefix = '192.0.2.10/32'\n\
+             next-hop = '10.0.0.1'\n{keys}\n\
+             [[bgp.peer]]\naddress = '10.0.0.2:179'\nas = {peer_as}\n"
+        )
+    }
+
+    fn gap(own: &[&str], other: &[&str]) -> Option<String> {
+        let (own, other) = (report(own), report(other));
+        EndpointsByKind::new(&own).find_gap(&EndpointsByKind::new(&other)).map(|gap| gap.0)
+    }
+
+    #[test]
+    fn missing_route_address_family_or_name_is_found() {
+        let (shared, dual) = (&name("192.0.2.10"), [ADDRESS, ADDRESS_V6, BIRD, BIRD_V6]);
+        let in_subnet = &format!("{ADDRESS}prefix = 24\n");
+        let cases: [(&[&str], &[&str], &str); 6] = [
+            (&[ADDRESS], &[ADDRESS, BIRD], "a route for 192.0.2.10/32"),
+            (&[in_subnet], &[in_subnet, BIRD], "a route for 192.0.2.10/32"),
+            (&[ADDRESS, shared], &[ADDRESS, BIRD, shared], "a route for 192.0.2.10/32"),
+            (&dual[..3], &dual, "a route for 2001:db8::10/128"),
+            (&[ADDRESS], &[ADDRESS, ADDRESS_V6], "the address 2001:db8::10"),
+            (&[ADDRESS], &[ADDRESS, shared], "the name web.test"),
+        ];
+        for (own, other, missing) in cases {
+            assert_eq!(gap(own, other).as_deref(), Some(missing));
+            assert_eq!(gap(other, own), None);
+        }
+    }
+
+    #[test]
+    fn sites_may_reach_their_clients_in_different_ways() {
+        let routed = [ADDRESS, BIRD];
+        assert_eq!(gap(&[ADDRESS, &bgp("", 65_000)], &routed), None);
+        assert_eq!(gap(&[&format!("{ADDRESS}prefix = 24\n")], &routed), None);
+        assert_eq!(gap(&["[[address]]\nip = '198.51.100.1'\n"], &[ADDRESS]), None);
+        assert_eq!(gap(&[&name("198.51.100.1")], &[ADDRESS, BIRD, &name("192.0.2.10")]), None);
+        assert!(report(&["[[resource]]\nid = 'ip'\nagent = 'ocf:heartbeat:IPaddr2'\n"]).is_partial);
+    }
+
+    #[test]
+    fn standby_route_is_safe_only_if_all_routes_have_one_path() {
+        let standby = report(&[&bgp("standby = true", 65_000)]);
+        let find = |other: &str| {
+            find_unsafe_standby([("paris", &report(&[other])), ("rome", &standby)].into_iter())
+        };
+        assert_eq!(find(&bgp("", 65_000)), None);
+        assert_eq!(find(&bgp("", 65_100)), Some("rome"));
+        assert_eq!(find(&bgp("prepend = 1", 65_000)), Some("rome"));
+        assert_eq!(find(BIRD), Some("rome"));
+    }
+}

@@ -197,6 +197,20 @@ impl Config {
         Ok(path)
     }
 
+    /// Works like `save_runtime_copy`, but `pending_tickets` also keep the addresses and daemon
+    /// routes of the previous copy. They still run with those, so an emergency stop needs them.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `save_runtime_copy`.
+    pub fn save_reloaded_runtime_copy(&self, pending_tickets: &[String]) -> std::io::Result<()> {
+        let previous = (!pending_tickets.is_empty())
+            .then(|| Self::load(&self.runtime_dir().join(IN_USE_CONFIG_FILE_NAME)).ok());
+        let merged =
+            previous.flatten().and_then(|old| self.with_endpoints_of(&old, pending_tickets));
+        merged.as_ref().unwrap_or(self).save_runtime_copy().map(drop)
+    }
+
     /// With a root ticket, saves a copy that survives a reboot. The initramfs starts the agent with
     /// that copy if `agent.toml` is broken. Blocks on the disk.
     ///

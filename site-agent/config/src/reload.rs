@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tierce_remedy::Verb;
 
+use crate::check::{DiagnosticLevel, check_config};
 use crate::types::{Config, TicketConfig};
 
 impl Config {
@@ -94,6 +95,26 @@ impl Config {
         pair.is_some_and(|(old, new)| without_endpoints(old) == without_endpoints(new))
     }
 
+    /// Adds the addresses and daemon routes that `tickets` have in `old`. Where both have one, that
+    /// of `old` counts. Returns `None` if the result is invalid, because nothing could load it.
+    pub(crate) fn with_endpoints_of(&self, old: &Config, tickets: &[String]) -> Option<Config> {
+        let mut merged = self.clone();
+        for ticket in merged.tickets.iter_mut().filter(|ticket| tickets.contains(&ticket.name)) {
+            let Some(old) = old.ticket(&ticket.name) else { continue };
+            ticket.addresses.retain(|new| old.addresses.iter().all(|old| old.ip != new.ip));
+            ticket.addresses.extend_from_slice(&old.addresses);
+            for router in &mut ticket.routers {
+                let same_daemon = old.routers.iter().filter(|old| old.daemon == router.daemon);
+                let known: Vec<_> = same_daemon.flat_map(|old| &old.prefixes).collect();
+                router.prefixes.retain(|prefix| !known.contains(&prefix));
+            }
+            ticket.routers.retain(|router| !router.prefixes.is_empty());
+            ticket.routers.extend_from_slice(&old.routers);
+        }
+        let is_valid = check_config(&merged).iter().all(|d| d.level != DiagnosticLevel::Error);
+        is_valid.then_some(merged)
+    }
+
     pub fn tickets_with_freeze_policy(&self) -> BTreeSet<String> {
         self.tickets.iter().filter(|t| t.has_freeze_policy()).map(|t| t.name.clone()).collect()
     }
@@ -112,6 +133,26 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use crate::tests::{unvalidated_config_with_edit, valid_config};
+
+    #[test]
+    fn emergency_copy_keeps_the_endpoints_that_a_ticket_still_runs_with() {
+        let config = |hosts: [u8; 2]| {
+            let [a, b] = hosts.map(|host| format!("192.0.2.{host}"));
+            let text = format!(
+                "{}[[ticket.address]]\nip = '{a}'\n[[ticket.address]]\nip = '{b}'\n\
+                 [ticket.router]\ndaemon = 'bird'\nprefix = ['{a}/32', '{b}/32']\n",
+                crate::VALID_TOML
+            );
+            crate::Config::parse(&text, "x.toml".as_ref()).unwrap()
+        };
+        let (old, new) = (config([10, 11]), config([11, 12]));
+        assert_eq!(new.with_endpoints_of(&old, &[]).as_ref(), Some(&new));
+        let merged = new.with_endpoints_of(&old, &["web".to_owned()]).unwrap().tickets.remove(0);
+        let addresses: Vec<_> = merged.addresses.iter().map(|address| address.ip).collect();
+        let routed: Vec<_> = merged.routes().iter().map(|route| route.prefix().addr()).collect();
+        assert_eq!(format!("{addresses:?}"), "[192.0.2.12, 192.0.2.10, 192.0.2.11]");
+        assert_eq!(routed, addresses);
+    }
 
     #[test]
     fn cluster_wide_and_in_use_settings_are_not_reloadable() {

@@ -23,9 +23,9 @@ template bgp site {
     local as 65000; passive; graceful restart off; error wait time 1, 1;
     ipv4 { import all; export none; }; ipv6 { import all; export none; };
 }
-protocol bgp first from site { neighbor 10.1.0.1 as 65001; }
-protocol bgp second from site { neighbor 10.2.0.7 as 65001; }
-protocol bgp global from site { neighbor 2001:db8:1::1 as 65001; }
+protocol bgp uplink1 from site { neighbor 10.1.0.1 as 65001; }
+protocol bgp uplink2 from site { neighbor 10.2.0.7 as 65001; }
+protocol bgp uplink6 from site { neighbor 2001:db8:1::1 as 65001; }
 protocol bgp link_local from site { neighbor fe80::2 as 65001; interface "eth2"; }
 "#;
 
@@ -184,10 +184,10 @@ fn each_session_carries_its_family_with_its_own_next_hop() {
         let mut site = start_web(&fixture).await;
         assert!(has_address(v4) && has_address(v6));
         for (session, prefix, next_hop) in [
-            ("first", v4, "via 10.1.0.7 on eth1"),
-            ("first", v6, "via 2001:db8:1::1 on eth1"),
-            ("second", v4, "via 10.2.0.7 on eth2"),
-            ("global", v6, "via 2001:db8:1::1 on eth1"),
+            ("uplink1", v4, "via 10.1.0.7 on eth1"),
+            ("uplink1", v6, "via 2001:db8:1::1 on eth1"),
+            ("uplink2", v4, "via 10.2.0.7 on eth2"),
+            ("uplink6", v6, "via 2001:db8:1::1 on eth1"),
             ("link_local", v6, "via fe80::2 on eth2"),
         ] {
             let attributes = [next_hop, "65001 65001 65001\n", "(65000,1)", "(65000, 2, 3)"];
@@ -219,8 +219,8 @@ fn reload_changes_endpoints_without_restart_or_flap() {
     let fixture = RunnerFixture::new("off", &web_ticket(&one_router));
     build_runtime().block_on(async {
         let mut site = start_web(&fixture).await;
-        router.wait_for_route("first", old, &[]).await;
-        let history = router.session_history("first", "10.1.0.254");
+        router.wait_for_route("uplink1", old, &[]).await;
+        let history = router.session_history("uplink1", "10.1.0.254");
         let started_at = || std::fs::metadata(fixture.path("a.state")).unwrap().modified().unwrap();
         let first_start = started_at();
 
@@ -232,11 +232,12 @@ fn reload_changes_endpoints_without_restart_or_flap() {
         ];
         reload(&fixture, &site, &tables).await;
         assert!(has_address(new) && gate_rules().contains("192.0.2.11 timeout"));
-        for (session, prefix) in [("first", old), ("first", new), ("second", old), ("second", new)]
+        for (session, prefix) in
+            [("uplink1", old), ("uplink1", new), ("uplink2", old), ("uplink2", new)]
         {
             router.wait_for_route(session, prefix, &["(65000,1)", "med: 4294967288"]).await;
         }
-        assert_eq!(router.session_history("first", "10.1.0.254"), history);
+        assert_eq!(router.session_history("uplink1", "10.1.0.254"), history);
 
         // A mistake leaves everything as it is.
         tables[0] = address_table("192.0.2.12", "");
@@ -245,7 +246,16 @@ fn reload_changes_endpoints_without_restart_or_flap() {
         wait_for_finding(&site, "keeps its old addresses").await;
         assert!(has_address(old) && has_address(new) && !has_address("192.0.2.12/32"));
         assert!(!gate_rules().contains("192.0.2.12") && !gate_rules().contains("192.0.2.13"));
-        assert_eq!(router.session_history("first", "10.1.0.254"), history);
+        assert_eq!(router.session_history("uplink1", "10.1.0.254"), history);
+
+        let common_hop = format!("{keys}\nnext-hop = '10.1.0.1'");
+        tables = ["192.0.2.10", "192.0.2.11"].map(|ip| address_table(ip, "")).into();
+        tables.push(bgp_table(&common_hop, &[FIRST_PEER, SECOND_PEER]));
+        reload(&fixture, &site, &tables).await;
+        site.wait_for_web_status("the warning about the second uplink", |status| {
+            format!("{:?}", status.routes).contains("belongs to the session with another router")
+        })
+        .await;
 
         let only_new = bgp_table(&format!("prefix = '{new}'"), &[FIRST_PEER]);
         reload(&fixture, &site, &[address_table("192.0.2.11", "prefix = 28"), only_new]).await;
@@ -253,17 +263,17 @@ fn reload_changes_endpoints_without_restart_or_flap() {
         assert!(has_address("192.0.2.11/28") && !has_address(old) && !has_address(new));
         assert!(!gate_rules().contains("192.0.2.10"));
         wait_until("the end of the old routes", || {
-            router.route("first", old).is_empty() && router.route("second", new).is_empty()
+            router.route("uplink1", old).is_empty() && router.route("uplink2", new).is_empty()
         })
         .await;
-        assert!(!router.route("first", new).is_empty());
-        assert_eq!(router.session_history("first", "10.1.0.254").1, history.1);
+        assert!(!router.route("uplink1", new).is_empty());
+        assert_eq!(router.session_history("uplink1", "10.1.0.254").1, history.1);
         assert_eq!(started_at(), first_start);
 
         site.stop_web_ticket(7, StopReason::Handover);
         site.wait_until_web_stopped(7).await;
         assert!(!has_address("192.0.2.11/28"));
-        wait_until("the withdrawal", || router.route("first", new).is_empty()).await;
+        wait_until("the withdrawal", || router.route("uplink1", new).is_empty()).await;
     });
 }
 

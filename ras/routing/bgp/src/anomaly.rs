@@ -70,6 +70,10 @@ pub enum Anomaly {
     NextHopNotLocal {
         next_hop: IpAddr,
     },
+    /// The configured next hop is the local address of another uplink, so both fail together.
+    NextHopOfOtherSession {
+        next_hop: IpAddr,
+    },
     /// This variant reports success, not a fault. It is the last entry of a preflight's result if
     /// the session is established.
     SessionReady {
@@ -196,6 +200,11 @@ impl fmt::Display for Anomaly {
                 f,
                 "the router negotiated a longer BFD interval than configured; it detects a silent \
                  site after {negotiated:?} instead of {requested:?}; lower its receive interval"
+            ),
+            Self::NextHopOfOtherSession { next_hop } => write!(
+                f,
+                "the next hop {next_hop} belongs to the session with another router; if that link \
+                 fails, this route fails too; leave the next hop out, or set one for each router"
             ),
             Self::NextHopNotLocal { next_hop } => write!(
                 f,

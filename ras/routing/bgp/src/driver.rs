@@ -5,6 +5,7 @@
 //! failures that leave the connection open, such as a frozen process or a dead host.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::time::Instant;
 
@@ -30,6 +31,8 @@ use crate::wire::PathAttributeTemplate;
 pub struct SpeakerStatus {
     pub state: SpeakerState,
     pub state_since: Instant,
+    /// The local address of the current or the last connection.
+    pub local_ip: Option<IpAddr>,
     /// `None` unless the session is established.
     pub negotiated_params: Option<NegotiatedParams>,
     /// The routes sent to the peer in the current session.
@@ -78,6 +81,7 @@ impl Speaker {
         let (status_tx, status) = watch::channel(SpeakerStatus {
             state: SpeakerState::Idle,
             state_since: Instant::now(),
+            local_ip: None,
             negotiated_params: None,
             advertised_routes: BTreeMap::new(),
             last_down_reason: None,
@@ -272,8 +276,9 @@ impl SpeakerDriver {
                 DriverEvent::ConnectFinished(outcome) => {
                     self.pending_connect = None;
                     let outcome = outcome.and_then(|connection| {
-                        let local = SpeakerInput::LocalAddress(connection.local_ip()?);
-                        self.speaker.handle_input(now, local);
+                        let ip = connection.local_ip()?;
+                        self.speaker.handle_input(now, SpeakerInput::LocalAddress(ip));
+                        self.status_tx.send_modify(|status| status.local_ip = Some(ip));
                         Ok(connection)
                     });
                     let input = match &outcome {

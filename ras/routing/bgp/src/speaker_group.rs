@@ -5,6 +5,7 @@
 //! prefix goes only to the peers that have a next hop for its family.
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Instant;
@@ -12,6 +13,7 @@ use std::time::Instant;
 use ipnet::IpNet;
 use tokio::time::timeout_at;
 
+use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
 use crate::driver::{SpeakerHandle, SpeakerStatus};
 use crate::error::BgpError;
@@ -162,8 +164,21 @@ impl SpeakerGroup {
 
     /// Omits the peers that do not get `prefix`.
     pub fn status_by_peer(&self, prefix: IpNet) -> Vec<(PeerAddress, SpeakerStatus)> {
+        let local_ips: Vec<_> = self.0.iter().map(|s| s.watch_status().borrow().local_ip).collect();
         let peer_status = |speaker: &SpeakerHandle| {
-            (speaker.config().peer_address(), speaker.watch_status().borrow().clone())
+            let (config, mut status) = (speaker.config(), speaker.watch_status().borrow().clone());
+            let next_hop = match status.local_ip {
+                Some(IpAddr::V4(_)) => config.next_hop_v4.map(IpAddr::V4),
+                Some(IpAddr::V6(_)) => config.next_hop_v6.map(IpAddr::V6),
+                None => None,
+            };
+            if let Some(next_hop) = next_hop
+                && status.local_ip != Some(next_hop)
+                && local_ips.contains(&Some(next_hop))
+            {
+                status.anomalies.push(Anomaly::NextHopOfOtherSession { next_hop });
+            }
+            (config.peer_address(), status)
         };
         self.carriers(prefix).map(peer_status).collect()
     }

@@ -186,12 +186,13 @@ impl Agent {
         // over a reconfiguration, so a later start could otherwise use the old settings.
         let runs = self.shared.runner.view().await.tickets;
         self.freeze_policy_tickets = new.tickets_with_freeze_policy();
-        let (applied, changed): (Vec<_>, Vec<_>) =
-            old.changed_tickets(&new).into_iter().partition(|name| {
-                let is_pending =
-                    |run: &LocalTicketStatus| run.is_active() && run.has_pending_settings;
-                old.differs_only_in_endpoints(&new, name) && !runs.get(name).is_some_and(is_pending)
-            });
+        let pending =
+            runs.into_iter().filter(|(_, run)| run.is_active() && run.has_pending_settings);
+        let pending: Vec<String> = pending.map(|(name, _)| name).collect();
+        let (applied, changed): (Vec<_>, Vec<_>) = old
+            .changed_tickets(&new)
+            .into_iter()
+            .partition(|name| old.differs_only_in_endpoints(&new, name) && !pending.contains(name));
         if !applied.is_empty() {
             let names = applied.join(", ");
             messages.push(format!("the addresses, routes and names of {names} are in force"));
@@ -211,7 +212,7 @@ impl Agent {
             messages.push("the other sites' files must match: reload them too".to_owned());
         }
         self.retry_blocked_tickets(|_, _| true);
-        if let Err(e) = new.save_runtime_copy() {
+        if let Err(e) = new.save_reloaded_runtime_copy(&pending) {
             tracing::warn!("cannot save the active configuration: {e}");
         }
         let saved = new.clone();

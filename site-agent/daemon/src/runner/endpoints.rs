@@ -245,7 +245,7 @@ impl Endpoints {
                     .map_err(EndpointError::from)
             });
             if let Err(reason) = result {
-                tracing::warn!(%ip, reason = %reason, "cannot announce the address to its neighbours");
+                tracing::warn!(%ip, %reason, "cannot announce the address to its neighbours");
             }
         }
     }

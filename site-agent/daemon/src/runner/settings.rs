@@ -218,7 +218,7 @@ impl TicketSettings {
                 .iter()
                 .cloned()
                 .map(|mut address| {
-                    // An address's own lifetime is at least one second, which outlasts such a lease.
+                    // An address's lifetime is at least one second, which outlasts such a lease.
                     if tierce_config::needs_kernel_enforcement(timing) {
                         address.gate = tierce_config::GateMode::Required;
                     }

@@ -437,19 +437,20 @@ fn scrape_exports_all_ticket_route_and_dns_metrics() {
     let [paris, _] = SITES;
     let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().unwrap();
     let [dns_server, router] = spawn_dns_and_bgp_servers();
+    let [_, romes_router] = spawn_dns_and_bgp_servers();
     let cluster = start_cluster(|site, text| {
-        if site != paris {
-            return text;
-        }
-        text.replace("profile =", &format!("metrics = \"{port}\"\nprofile ="))
-            + &format!(
-                "[ticket.dns]\nserver = \"{dns_server}\"\nzone = \"demo.test\"\n\
-                 name = \"www.demo.test\"\n\
-                 addresses = [\"192.0.2.10\"]\n[ticket.bgp]\nlocal-as = 65001\n\
-                 router-id = \"10.0.0.1\"\n\
-                 prefix = \"192.0.2.10/32\"\nnext-hop = \"192.0.2.1\"\n[[ticket.bgp.peer]]\n\
-                 address = \"{router}\"\nas = 65000\n"
-            )
+        let (text, router) = if site == paris {
+            (text.replace("profile =", &format!("metrics = \"{port}\"\nprofile =")), router)
+        } else {
+            (text, romes_router)
+        };
+        format!(
+            "{text}[ticket.dns]\nserver = \"{dns_server}\"\nzone = \"demo.test\"\n\
+             name = \"www.demo.test\"\naddresses = [\"192.0.2.10\"]\n\
+             [ticket.bgp]\nlocal-as = 65001\nrouter-id = \"10.0.0.1\"\n\
+             prefix = \"192.0.2.10/32\"\nnext-hop = \"192.0.2.1\"\n[[ticket.bgp.peer]]\n\
+             address = \"{router}\"\nas = 65000\n"
+        )
     });
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     let expected = [
@@ -485,6 +486,23 @@ fn scrape_exports_all_ticket_route_and_dns_metrics() {
         &scraped,
         listed.filter(|name| !absent.contains(name)),
     );
+}
+
+#[test]
+fn standby_without_the_holders_route_is_unfit() {
+    if !has_root_and_dummy_agent() {
+        return;
+    }
+    let [paris, _] = SITES;
+    let [_, router] = spawn_dns_and_bgp_servers();
+    let route = format!(
+        "[ticket.bgp]\nlocal-as = 65001\nrouter-id = '10.0.0.1'\nprefix = '192.0.2.10/32'\n\
+         next-hop = '192.0.2.1'\n[[ticket.bgp.peer]]\naddress = '{router}'\nas = 65000\n"
+    );
+    let cluster = start_cluster(|site, text| if site == paris { text + &route } else { text });
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    let text = "rome could not take web over: it lacks a route for 192.0.2.10/32, which paris has";
+    wait_for_status(&cluster, paris, "the finding", |status| status.to_string().contains(text));
 }
 
 #[test]

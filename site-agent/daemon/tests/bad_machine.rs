@@ -19,6 +19,10 @@ use serde_json::{Value, json};
 use tierce_tests::skip::{INSTALL_PACKAGES_REMEDY, require_or_skip};
 use tierce_tests::wait::Wait;
 
+/// The sites share one network namespace, so only rome sets an address. Paris lists this one,
+/// because a site without any would be unfit.
+const UNUSED_ADDRESS_TOML: &str = "[ticket.address]\nip = '192.0.2.11'\ngate = 'off'\n";
+
 /// Reports the test as skipped if the library is not installed.
 fn find_libfaketime() -> Option<PathBuf> {
     let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|e| e.path());
@@ -228,7 +232,7 @@ fn start_holder_with_own_disk() -> Option<(AgentCluster, tierce_rig::Disk)> {
             text + "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"lo\"\n\
                 gate = \"required\"\n"
         }
-        _ => text,
+        _ => text + UNUSED_ADDRESS_TOML,
     });
     let disk = tierce_rig::Disk::new(&cluster.temp_path("rome/store")).expect("a disk");
     for site in SITES {
@@ -336,8 +340,9 @@ fn ticket_moves_on_if_granted_site_has_interface_down() {
         std::process::Command::new("ip").args(["link", "add", "dark", "type", "veth"]).status();
     assert!(add.expect("ip runs").success());
     let address = "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"dark\"\n";
-    let mut cluster =
-        AgentCluster::new(|site, text| if site == "rome" { text + address } else { text });
+    let mut cluster = AgentCluster::new(|site, text| {
+        text + if site == "rome" { address } else { UNUSED_ADDRESS_TOML }
+    });
     for site in SITES {
         cluster.start_agent(site);
     }
@@ -428,7 +433,7 @@ fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
         "rome" => {
             format!("metrics = \"127.0.0.1:9931\"\n{text}[ticket.address]\nip = \"192.0.2.10\"\n")
         }
-        _ => text,
+        _ => text + UNUSED_ADDRESS_TOML,
     });
     for site in SITES {
         cluster.start_agent(site);

@@ -103,7 +103,7 @@ impl ReplicationScenario {
     }
 }
 
-/// Starts the PostgreSQL scenario. At rome, the ticket db also gets an address and a resource. A
+/// Starts the PostgreSQL scenario. The ticket db also gets an address, and at rome a resource. A
 /// second ticket, web, has two resources and no data.
 fn start_scenario() -> Option<ReplicationScenario> {
     let scenario = ReplicationScenario::start("postgresql", "max-loss = \"0\"")?;
@@ -119,7 +119,8 @@ fn start_scenario() -> Option<ReplicationScenario> {
     };
     let web = format!("[[ticket]]\nname = 'web'\n{}{}", resource("front"), resource("mail"));
     let at_rome = format!("[ticket.address]\nip = '10.77.0.99'\n{}{web}", resource("app"));
-    for (site, extra) in [(PARIS, &web), (ROME, &at_rome)] {
+    let at_paris = format!("[ticket.address]\nip = '10.77.0.99'\ngate = 'off'\n{web}");
+    for (site, extra) in [(PARIS, &at_paris), (ROME, &at_rome)] {
         let file = fs::read_to_string(scenario.cluster.config_path(site)).unwrap();
         fs::write(scenario.cluster.config_path(site), file + extra).unwrap();
         scenario.run_tierce_checked(site, "config reload");

@@ -77,6 +77,7 @@ fn bird_and_frr_announce_inside_a_vrf() {
         guest.spawn_in_background(&script).unwrap();
         let (_, line) =
             guest.wait_for_console_line(&format!("{daemon} ended"), CASE_TIMEOUT).unwrap();
-        assert!(line.trim_end().ends_with(": 0"), "{:#?}", guest.console_lines());
+        let console: Vec<_> = guest.console_lines().into_iter().map(|(_, line)| line).collect();
+        assert!(line.trim_end().ends_with(": 0"), "{}", console.join("\n"));
     }
 }

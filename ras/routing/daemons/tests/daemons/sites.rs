@@ -66,8 +66,10 @@ impl<'a> SiteDaemon<'a> {
             .map(|service| daemon.required_config_lines(parse_prefix(service)));
         let mut config = build_bird_config(&required.concat(), protocol, options);
         if let Some(vrf) = &lab.vrf {
-            config = format!("ipv4 table {vrf}4;\nipv6 table {vrf}6;\n{config}")
-                .replace(" ipv4 { import none;", &format!(" vrf \"{vrf}\"; ipv4 {{ table {vrf}4;"));
+            config = format!("ipv4 table {vrf}4;\nipv6 table {vrf}6;\n{config}").replace(
+                " ipv4 { import none;",
+                &format!(" vrf \"{vrf}\"; ipv4 {{ table {vrf}4; import none;"),
+            );
         }
         lab.write_file("site.conf", &config);
         Self::new(lab, daemon, "site", lab.bird_command("site"))

@@ -138,6 +138,7 @@ fn toml_value_syntax(rust_type: &str) -> &str {
         "Span" => "time: \"300ms\", \"10s\"",
         "SocketAddr" | "PeerAddress" => "\"address:port\"",
         "IpAddr" | "Ipv4Addr" => "\"address\"",
+        "ProbeUrl" | "ProbingSites" => "\"text\"",
         "PathBuf" => "\"path\"",
         "String" | "Profile" | "Role" | "FailoverMode" | "RegrantCondition" | "LossPolicy"
         | "PowerOffPolicy" | "DataDriver" | "LossLimit" | "Unit" | "NoStandbyPolicy"

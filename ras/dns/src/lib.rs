@@ -60,5 +60,6 @@ pub use probe::{QueryResponse, query, query_recursive};
 pub use propagation::{
     PropagationResult, ServedRecords, format_client_delay, query_served_records, verify_propagation,
 };
+pub use route53::https::load_root_certs;
 pub use settings::{NameServer, Primary, Settings, canonical_name};
 pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

@@ -507,6 +507,16 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
         "blip budget",
         &format!("a cut below {} never moves it", format_budget_millis(t.blip_budget_ms)),
     );
+    let bounds = t.handover_bounds_ms.iter();
+    let bounds: Vec<_> =
+        bounds.map(|(cause, ms)| format!("{} ({cause})", format_millis(*ms))).collect();
+    if !bounds.is_empty() {
+        let text = format!("if the holder cannot serve, it begins within {}", bounds.join(", "));
+        write_field("handover", &text);
+    }
+    for probe in &t.probes {
+        write_field("probe", &format!("{}: {}", probe.url, probe.state));
+    }
     if let Some(headroom) = &t.headroom {
         write_field("headroom", &crate::status::format_headroom(headroom, now));
     }

@@ -28,6 +28,7 @@ mod node_timing;
 mod nodes;
 mod one_or_many;
 mod order;
+mod probes;
 mod protection;
 mod referenced_files;
 mod reload;
@@ -60,10 +61,10 @@ use tierce_sys::fs::AtomicWrite;
 pub use types::{
     AddressConfig, AlertConfig, BgpConfig, BgpPeerConfig, ClusterConfig, Config, DataConfig,
     DnsConfig, FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, NodeConfig,
-    OspfConfig, ResourceConfig, Route53Config, RouteConfig, RouterConfig, SbdConfig, SiteKind,
-    TicketConfig, TimingConfig,
+    OspfConfig, ProbeConfig, ResourceConfig, Route53Config, RouteConfig, RouterConfig, SbdConfig,
+    SiteKind, TicketConfig, TimingConfig,
 };
-pub use values::{AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
+pub use values::{AlertKind, GateMode, LossLimit, Manager, ProbingSites, RoutingDaemon};
 
 /// Large enough for 16,384 tickets with their resources.
 pub const MAX_CONFIG_FILE_BYTES: u64 = 16 * 1024 * 1024;

@@ -7,6 +7,14 @@ use std::time::Duration;
 pub const MIN_SITE_FENCE_TIMEOUT: Duration = Duration::from_mins(1);
 pub const DEFAULT_DNS_TTL_SECS: u32 = 5;
 pub const DEFAULT_BGP_HOLD_TIME: Duration = Duration::from_secs(9);
+/// Outlasts the restart of a router's daemon. With the default hold time of BGP, a lost uplink is
+/// answered after about 20 s.
+pub const DEFAULT_HANDOVER_DELAY: Duration = Duration::from_secs(12);
+pub(crate) const MIN_HANDOVER_DELAY: Duration = Duration::from_secs(3);
+pub(crate) const DEFAULT_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const MAX_PROBES_PER_TICKET: usize = 8;
 /// A `max-loss` that is given as a time must exceed the promise duration by at least this margin.
 /// The positions reported by the primary and the standby can each be one polling interval old, and
 /// the standby needs some room to lag.

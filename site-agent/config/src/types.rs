@@ -14,6 +14,7 @@ use tierce_bgp::{Community, IpNet, PeerAddress};
 use tierce_gate::ShutPolicy;
 use tierce_guard_client::GuardMode;
 use tierce_ospf::NetworkKind;
+use tierce_probe::ProbeUrl;
 use tierce_routing_daemons::RoutingProtocol;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::data::{NoStandbyPolicy, RejoinPolicy, Unit};
@@ -23,7 +24,7 @@ use tierce_ticket::timing::Profile;
 
 use crate::drivers::DataDriver;
 use crate::one_or_many;
-use crate::values::{self, AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
+use crate::values::{self, AlertKind, GateMode, LossLimit, Manager, ProbingSites, RoutingDaemon};
 
 /// The default UDP port for traffic between members.
 pub const DEFAULT_MEMBER_PORT: u16 = 9930;
@@ -235,6 +236,11 @@ pub struct TicketConfig {
     /// run the service, even if another site is preferred. Default: 1h.
     #[serde(rename = "one-move-per")]
     pub move_cooldown: Option<Span>,
+    /// In mode "auto", how long this site may be unable to serve before it hands the ticket to a
+    /// fit site. See [probes.md](probes.md). Default: 12s.
+    pub handover_after: Option<Span>,
+    /// Also hand the ticket over if only the probes of all other sites fail. Default: false.
+    pub move_on_remote_probes: Option<bool>,
     /// The attributes that a site needs to get the ticket.
     #[serde(default)]
     pub require: BTreeMap<String, String>,
@@ -259,6 +265,9 @@ pub struct TicketConfig {
     /// The resources, in the order in which they start.
     #[serde(default, rename = "resource")]
     pub resources: Vec<ResourceConfig>,
+    /// The requests with which the sites test the service, as a client would.
+    #[serde(default, rename = "probe", skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<ProbeConfig>,
     /// The checks that must pass before this site gets the ticket.
     #[serde(default, rename = "gate")]
     pub gates: Vec<GateConfig>,
@@ -275,6 +284,25 @@ pub struct TicketConfig {
     /// The routes that routing daemons announce.
     #[serde(default, rename = "router", deserialize_with = "one_or_many::deserialize")]
     pub routers: Vec<RouterConfig>,
+}
+
+/// A request that tests the service as a client would: [probes.md](probes.md).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct ProbeConfig {
+    /// `http://HOST/PATH` or `https://HOST/PATH` expects a status of 2xx or 3xx. `tcp://HOST:PORT`
+    /// only connects. `dns://SERVER/NAME?type=A` expects such a record.
+    pub url: ProbeUrl,
+    /// When this site runs the probe: "all" (default), only as the "holder", or only as one of the
+    /// "standbys".
+    #[serde(default, skip_serializing_if = "values::is_default")]
+    pub from: ProbingSites,
+    /// How often to ask. Default: 2s.
+    pub interval: Option<Span>,
+    /// How long the answer may take, at most the interval. Default: 2s.
+    pub timeout: Option<Span>,
+    /// The file with the certificate authorities for HTTPS. Default: those of the system.
+    pub ca_file: Option<PathBuf>,
 }
 
 /// A database that has a copy at each site. Only the holder's copy accepts writes.
@@ -345,6 +373,7 @@ pub struct ResourceConfig {
 }
 
 /// A check that must pass before this site gets the ticket, like booth's before-acquire-handler.
+/// If it keeps failing at the holder, an automatic ticket moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct GateConfig {

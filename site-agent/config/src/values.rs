@@ -39,6 +39,15 @@ tierce_ticket::keywords! {
         Off = "off",
     }
 
+    /// The sites that run a probe.
+    #[derive(Default)]
+    pub enum ProbingSites {
+        #[default]
+        All = "all",
+        Holder = "holder",
+        Standbys = "standbys",
+    }
+
     /// The cluster manager of a site with many nodes.
     #[derive(Default)]
     pub enum Manager {

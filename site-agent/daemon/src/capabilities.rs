@@ -71,6 +71,12 @@ pub(crate) fn missing_resource_reason(
     Some(format!("it has no resource for this ticket, although {other} has"))
 }
 
+/// Returns the sites that must not get the ticket by a handover, because they lack its resources.
+pub(crate) fn unequipped_sites(registry: &Registry, ticket: &Ticket) -> Vec<MemberName> {
+    let sites = registry.voting_site_names().into_iter();
+    sites.filter(|site| missing_resource_reason(registry, ticket, site).is_some()).collect()
+}
+
 /// Returns true if an automatic takeover requires fencing `holder`, but no other site has a fence
 /// device for it.
 pub(crate) fn lacks_fence_device(

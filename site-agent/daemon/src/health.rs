@@ -14,15 +14,14 @@ use tierce_config::Config;
 use tierce_executor::AgentName;
 use tierce_gate::Gate;
 use tierce_gate::vip::VipManager;
+use tierce_handover::has_failed_start;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::entry::FailoverMode;
 use tierce_ticket::ids::{MemberName, Term};
-use tierce_ticket::registry::{Hold, Registry, Ticket};
+use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::Fault;
 
 use crate::capabilities::missing_resource_reason;
 use crate::format::format_duration;
-use crate::handover::SiteFitness;
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 
 pub(crate) fn local_ticket_fault(
@@ -129,46 +128,6 @@ pub(crate) fn is_site_fit(
     fault.is_none()
         && !has_failed_start(ticket, site)
         && missing_resource_reason(registry, ticket, site).is_none()
-}
-
-fn has_failed_start(ticket: &Ticket, site: &MemberName) -> bool {
-    ticket.start_report(site).is_some_and(|report| report.result.is_err())
-}
-
-/// Rates `site` by its published reports. Only a fault without a term counts, because one with a
-/// term is left over from a time when the site held the ticket.
-pub(crate) fn site_fitness(ticket: &Ticket, site: &MemberName) -> SiteFitness {
-    if ticket.reported_fault(site).is_some_and(|fault| fault.term().is_none()) {
-        SiteFitness::Unfit
-    } else if has_failed_start(ticket, site) {
-        SiteFitness::FailedBefore
-    } else {
-        SiteFitness::Fit
-    }
-}
-
-pub(crate) fn may_move_automatically(ticket: &Ticket) -> bool {
-    ticket.policy.mode == FailoverMode::Auto && !matches!(ticket.hold, Some(Hold::Operator(_)))
-}
-
-/// Returns the sites that may receive a failed ticket, the most preferred first. A ticket without
-/// automatic failover may only return to `from`, the site from which an operator moved it.
-///
-/// A site without resources for the ticket is left out. Its empty start would count as a success,
-/// and then no site would retry the service.
-pub(crate) fn handover_candidates(
-    registry: &Registry,
-    ticket: &Ticket,
-    from: Option<&MemberName>,
-) -> Vec<MemberName> {
-    let sites = registry.voting_site_names();
-    let mut candidates: Vec<_> =
-        from.into_iter().filter(|site| !has_failed_start(ticket, site)).collect();
-    if may_move_automatically(ticket) {
-        candidates.extend(ticket.ranked_sites(&sites));
-    }
-    candidates.retain(|site| missing_resource_reason(registry, ticket, site).is_none());
-    candidates.into_iter().cloned().collect()
 }
 
 /// Leaves out the faults of the whole site, which the reconciler reports.

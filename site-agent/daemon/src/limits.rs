@@ -89,16 +89,8 @@ pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// While the configured lease timing differs from the ledger's, the agent tries this often to write
 /// it to the ledger.
 pub(crate) const LEASE_TIMING_SYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a site reconsiders handing over a failed ticket. A failed stop also gets at least this
-/// long to recover before a forced revoke.
-pub const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// When a ticket returns after a failed handover, this site initially keeps it this long before
-/// passing it to a site where the service has also failed.
-pub const INITIAL_HANDOVER_BACKOFF: Duration = Duration::from_secs(20);
-/// The backoff doubles with each handover, up to this limit.
-pub const MAX_HANDOVER_BACKOFF: Duration = Duration::from_mins(10);
-/// The backoff returns to its initial value if this site has needed no handover for this long.
-pub const HANDOVER_BACKOFF_RESET_AFTER: Duration = Duration::from_hours(1);
+/// Bounds the blocking threads that probes occupy.
+pub const MAX_CONCURRENT_PROBES: usize = 32;
 /// The delay doubles with each failed start.
 pub const MIN_START_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Caps the retry delay, so that a repaired service restarts within this time without an operator.
@@ -125,9 +117,9 @@ pub const ASSUMED_FSYNC_LATENCY: Duration = Duration::from_millis(2);
 /// The time limit for each command and query that contributes to a diagnostic report.
 pub const DIAGNOSTIC_QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 pub const MAX_DIAGNOSTIC_OUTPUT_BYTES: usize = 8 << 20;
-/// If clients cannot reach a service this long after its start, the ticket moves to a fit site, if
-/// there is one.
-pub const SERVICE_REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
+/// For this many times `handover-after`, a service that clients have never reached since its start
+/// counts as a failed start, and may return to the site that it came from.
+pub const UNCONFIRMED_START_DELAYS: u32 = 3;
 
 /// The normal time between observations of a data store. Each poll that finds a change costs one
 /// ledger entry.

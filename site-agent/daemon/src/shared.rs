@@ -22,11 +22,11 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::backend::ReloadError;
 use crate::format::format_utc;
-use crate::handover::{HandoverCause, LastHandover};
 use crate::health::MissingPrerequisites;
 use crate::history::History;
 use crate::limits::MAX_RETAINED_ALARMS;
 use crate::runner::RunnerHandle;
+use tierce_handover::{HandoverCause, LastHandover};
 
 /// A request that a client of the control socket sends to the main loop.
 #[derive(Debug)]
@@ -67,6 +67,16 @@ pub(crate) struct PendingReachability {
     pub(crate) moved_from: Option<MemberName>,
 }
 
+#[derive(Clone, Debug)]
+pub(crate) struct ProbeStatus {
+    /// The last result for the operator, or the reason that the probe does not run.
+    pub(crate) state: String,
+    pub(crate) failure: Option<Fault>,
+}
+
+/// The ticket's name, and the probe's position among the ticket's probes.
+pub(crate) type ProbeKey = (String, usize);
+
 /// Measurements of a ticket's starts and stops at this site, which plans use to predict an outage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StartStopStats {
@@ -93,6 +103,7 @@ pub(crate) struct AgentState {
     pub(crate) start_stop_stats: BTreeMap<TicketId, StartStopStats>,
     pub(crate) last_handovers: BTreeMap<TicketId, LastHandover>,
     pub(crate) pending_reachability: BTreeMap<TicketId, PendingReachability>,
+    pub(crate) probe_statuses: BTreeMap<ProbeKey, ProbeStatus>,
     /// The result of the start after each ticket's latest grant to this site.
     pub(crate) start_reports: BTreeMap<TicketId, StartReport>,
     /// The names of the cluster's nodes and resources. The redaction of fault messages must not

@@ -20,6 +20,7 @@ has_drill() {
 		ticket = "web"
 		hold = "2s"
 		baseline = "2s"
+		probes = ["http://web.example:80/health"]
 
 		[expect]
 		allowance = "5s"

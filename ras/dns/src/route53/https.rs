@@ -104,7 +104,7 @@ impl SigningClient {
         let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
         let base_config = || Agent::config_builder().max_redirects(0).proxy(None);
         let api_config = base_config()
-            .tls_config(tls.root_certs(load_root_certs(zone)?).build())
+            .tls_config(tls.root_certs(load_root_certs(zone.ca_file.as_deref())?).build())
             .https_only(true);
         let api_config =
             api_config.http_status_as_error(false).timeout_global(Some(ROUTE53_REQUEST_TIMEOUT));
@@ -172,10 +172,15 @@ impl SigningClient {
     }
 }
 
-fn load_root_certs(zone: &HostedZone) -> Result<RootCerts, DnsError> {
+/// Reads the certificate authorities for HTTPS from `ca_file`, or else from the system's bundle.
+///
+/// # Errors
+///
+/// Fails if the file is missing or unreadable.
+pub fn load_root_certs(ca_file: Option<&Path>) -> Result<RootCerts, DnsError> {
     let system_bundle = || CA_BUNDLE_PATHS.into_iter().map(Path::new).find(|path| path.exists());
     let invalid = |reason| DnsError::InvalidInput { reason };
-    let path = zone.ca_file.as_deref().or_else(system_bundle);
+    let path = ca_file.or_else(system_bundle);
     let path = path.ok_or_else(|| invalid("the package ca-certificates is missing".into()))?;
     let text = std::fs::read(path).map_err(|e| invalid(format!("{}: {e}", path.display())))?;
     let certificates = parse_pem(&text).filter_map(|item| match item {

@@ -4,7 +4,7 @@
 //! values, and a creation needs an absent set. So "delete what I read, create what I want" is a
 //! compare-and-set. UPSERT has no condition, and is never sent.
 
-mod https;
+pub(crate) mod https;
 mod sign;
 mod xml;
 

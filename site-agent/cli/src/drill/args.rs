@@ -103,8 +103,8 @@ pub(crate) struct SwitchArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_hold_or_baseline)]
     #[arg(default_value = DEFAULT_BASELINE_DURATION)]
     baseline: Duration,
-    /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. Put SITE= in front of an
-    /// address that belongs to one site. May be repeated.
+    /// Probe the service at this tcp, http, https or dns URL, instead of using the ticket's probes.
+    /// Put SITE= in front of an address that belongs to one site. May be repeated.
     #[arg(long = "probe", value_name = "[SITE=]URL")]
     probes: Vec<ProbeTarget>,
     /// Measure the RPO: a shell command that stores the number in $TIERCE_NUMBER. Exit code 0 means
@@ -156,7 +156,7 @@ pub(crate) struct RehearseArgs {
     /// The ticket whose service is started.
     #[arg(long, value_name = "TICKET")]
     ticket: String,
-    /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. May be repeated.
+    /// Probe the service at this URL, instead of using the ticket's probes. May be repeated.
     #[arg(long = "probe", value_name = "URL")]
     probes: Vec<ProbeTarget>,
     /// A shell command that stores the number in $TIERCE_NUMBER in the copy.

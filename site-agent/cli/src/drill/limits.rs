@@ -18,7 +18,6 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const MAX_CONCURRENT_PROBES: usize = 32;
 /// A drill may have this many probes, and also this many observers.
 pub(super) const MAX_PROBES_OR_OBSERVERS: usize = 16;
-pub(super) const MAX_HTTP_STATUS_LINE_BYTES: usize = 256;
 /// The most responses that the watcher stores in one list, enough to watch two members for an hour.
 /// Further responses are dropped, which aborts the drill.
 pub(super) const MAX_RECORDED_RESPONSES: usize = 400_000;

@@ -250,6 +250,15 @@ impl DrillSpec {
         self.abort.max_outage.map_or(default_budget, Duration::from)
     }
 
+    pub(super) fn has_service_probe(&self) -> bool {
+        self.probes.iter().any(|probe| probe.site.is_none())
+    }
+
+    /// Returns true if a probe or a write reaches the service as a client would.
+    pub(super) fn asks_client(&self) -> bool {
+        self.has_service_probe() || self.write_command.is_some()
+    }
+
     /// Returns the configured probes, plus a copy of each service probe for each resolver.
     pub(super) fn probe_targets(&self) -> Vec<ProbeTarget> {
         let service = self.probes.iter().filter(|p| p.site.is_none());
@@ -261,8 +270,7 @@ impl DrillSpec {
     /// The error is at most two sampling intervals, because the start and the end of an outage can
     /// each be off by one interval.
     pub(super) fn max_outage_measurement_error(&self) -> Duration {
-        let probed = self.probes.iter().any(|p| p.site.is_none());
-        if probed { self.probe_interval() * 2 } else { TICKET_POLL_INTERVAL * 2 }
+        if self.has_service_probe() { self.probe_interval() * 2 } else { TICKET_POLL_INTERVAL * 2 }
     }
 
     /// An upper bound for a run without faults. Zero for levels that watch no live ticket.
@@ -395,7 +403,7 @@ impl DrillSpec {
                 "give a probe with a name: http://web.example:80/",
             ));
         }
-        if self.abort.max_errors.is_some() && !self.probes.iter().any(|p| p.site.is_none()) {
+        if self.abort.max_errors.is_some() && !self.has_service_probe() {
             let message =
                 "there is no probe of the service whose errors could be counted".to_owned();
             errors.push(error_diagnostic_at("[abort] errors", message, "add one to probes"));

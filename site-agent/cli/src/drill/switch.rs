@@ -17,6 +17,7 @@ use tierce_sys::clock::unix_time;
 
 use super::level::DrillLevel;
 use super::preflight::{self, MemberObservation, PreflightContext};
+use super::probe::ProbeTarget;
 use super::reports::{already_running_error, try_lock_dir};
 use super::spec::DrillSpec;
 use super::switchover::{DrillOutcome, Switchover};
@@ -160,6 +161,11 @@ pub(super) fn run_live_ticket_drill(
     }
     let cluster = gather_preflight_context(ctx, drill)?;
     validate_probe_sites(&cluster, drill)?;
+    let mut drill = drill.clone();
+    if !drill.has_service_probe() {
+        drill.probes.extend(ProbeTarget::from_ticket(&cluster.local_member_observation().ticket));
+    }
+    let drill = &drill;
     let timeline_output =
         if ctx.out.is_machine_readable() { TimelineOutput::Stderr } else { TimelineOutput::Text };
     let timeline = Timeline::new(timeline_output);
@@ -168,6 +174,10 @@ pub(super) fn run_live_ticket_drill(
     save_report(&report, options.report_dir.as_deref())?;
     if let Some(scope) = &report.scope {
         timeline.log(EventCategory::Drill, &scope.hypothesis);
+    }
+    if !drill.asks_client() {
+        let text = "the ticket has no probe, so the best verdict is \"not verified\"";
+        timeline.log(EventCategory::Drill, text);
     }
     report.preflight = preflight::run_checks(&cluster);
     log_checks(&report.preflight, &timeline);
@@ -201,6 +211,9 @@ pub(super) fn run_live_ticket_drill(
         return report_refused_drill(ctx, drill, options, report, &timeline);
     }
     drill.expectations().evaluate_into_report(&mut report);
+    if !drill.asks_client() {
+        report.mark_as_not_verified();
+    }
     if report.passed() && drill.level.moves_ticket() {
         record_pass_in_cluster(ctx, drill.ticket(), home, &timeline);
     }

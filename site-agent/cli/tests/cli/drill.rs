@@ -54,7 +54,11 @@ esac
 
 /// Returns once paris runs the ticket web.
 pub(super) fn start_cluster() -> LoopbackCluster {
-    let cluster = LoopbackCluster::start(TICKET_CONFIG, |dir| {
+    start_cluster_with(str::to_owned)
+}
+
+pub(super) fn start_cluster_with(edit_ticket: impl FnOnce(&str) -> String) -> LoopbackCluster {
+    let cluster = LoopbackCluster::start(&edit_ticket(TICKET_CONFIG), |dir| {
         let dir = dir.join("ocf/resource.d/test");
         std::fs::create_dir_all(&dir).unwrap();
         let script = dir.join("flag");
@@ -197,7 +201,15 @@ pub(super) struct FakeHttpService {
 
 impl FakeHttpService {
     pub(super) fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::start_at("127.0.0.1:0")
+    }
+
+    pub(super) fn set_healthy(&self, is_healthy: bool) {
+        self.is_healthy.store(is_healthy, Ordering::SeqCst);
+    }
+
+    pub(super) fn start_at(address: &str) -> Self {
+        let listener = TcpListener::bind(address).unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let is_healthy = Arc::new(AtomicBool::new(true));
         let health = is_healthy.clone();
@@ -262,9 +274,12 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
 
     // Without an observer at rome, the drill relies on the ledger and scores lower.
     wait_for_preflight(&cluster);
-    let run = DrillProcess::start_without_observer(&cluster, &["--to", "rome", "--hold", "500ms"])
-        .wait_with_output()
-        .assert_success();
+    let run = DrillProcess::start_without_observer(
+        &cluster,
+        &["--to", "rome", "--hold", "500ms", "--probe", &service.url],
+    )
+    .wait_with_output()
+    .assert_success();
     let unobserved = run.parse_json();
     assert_eq!(unobserved["verdict"], "passed", "{run:#?}");
     assert!(unobserved["score"]["total"].as_u64() < report["score"]["total"].as_u64(), "{run:#?}");
@@ -272,6 +287,16 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
         unobserved["score"].to_string().contains("not observed from: rome's own agent"),
         "{run:#?}"
     );
+
+    // Without a probe, the drill has no score, and does not count as the last passed one.
+    wait_for_preflight(&cluster);
+    let drilled_at =
+        || cluster.run_json_at_paris(&["tickets", "show", "web"])["drilled_at"].clone();
+    let last_pass = drilled_at();
+    let run = DrillProcess::start(&cluster, &["--hold", "1s"]).wait_with_output();
+    let unverified = run.parse_json();
+    assert_eq!((run.exit_code, &unverified["verdict"]), (1, &"not verified".into()), "{run:#?}");
+    assert!(unverified["score"].is_null() && drilled_at() == last_pass, "{run:#?}");
 
     // The report is read back in all its forms.
     let page = run_tierce(&["drill", "report", report_dir]).assert_success().stdout;
@@ -449,7 +474,7 @@ fn aborted_drill_rolls_back_and_reports_leftovers() {
     let drill =
         DrillProcess::start(&cluster, &["--hold", "1h", "--budget", "6s", "--probe", &service.url]);
     let drill = drill.wait_for_ticket(&cluster, "the move to rome", |t| is_held_by(t, "rome"));
-    service.is_healthy.store(false, Ordering::SeqCst);
+    service.set_healthy(false);
     let run = drill.wait_with_output();
     assert_eq!(run.exit_code, 1, "{run:#?}");
     let report = assert_rolled_back(&cluster, &run);

@@ -157,7 +157,9 @@ fn drill_is_refused_if_blocked_concurrent_or_not_marked_as_canary() {
     assert!(frozen["because"].as_str().unwrap().contains("a freeze"), "{schedule:#}");
 
     // A canary drill requires the attribute `tierce.canary=yes`.
-    let canary = switch_over_toml(&cluster, "").replace("switch-over", "canary");
+    let service = FakeHttpService::start();
+    let canary = switch_over_toml(&cluster, &format!("probes = ['{}']", service.url))
+        .replace("switch-over", "canary");
     let canary = drill_dirs.write_drill("canary", &canary);
     wait_for_preflight(&cluster);
     let run = drill_dirs.run_drill(&cluster.paris_socket, &canary).assert_failure(113);
@@ -188,7 +190,9 @@ fn drill_is_refused_if_blocked_concurrent_or_not_marked_as_canary() {
     wait_for_preflight(&cluster);
     let mut first = spawn_observer();
     let short = ["drill", "run", "observe", "--ticket", "web", "--hold", "100ms"];
-    let short = [&short[..], &["--baseline", "100ms", "--allowance", "20000"]].concat();
+    let short =
+        [&short[..], &["--baseline", "100ms", "--allowance", "20000", "--probe", &service.url]]
+            .concat();
     let started_at = std::time::Instant::now();
     let run = loop {
         let run = run_tierce_at(&cluster.paris_socket, &short);

@@ -20,6 +20,7 @@ mod ldap;
 mod loopback;
 mod offline;
 mod plan;
+mod probes;
 mod recovery;
 mod report;
 mod requests;

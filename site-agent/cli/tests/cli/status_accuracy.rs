@@ -106,11 +106,11 @@ const FAULT_CASES: &[FaultCase] = &[
     },
     FaultCase {
         description: "the holder's only BGP session is down",
-        fault_steps: &[Shell("paris", CUT_BGP_COMMAND)],
+        fault_steps: &[SET_MANUAL_MODE, Shell("paris", CUT_BGP_COMMAND)],
         queried_sites: SITES,
         expected_worst_finding: (Severity::Critical, Cause::Unreachable),
         expected_alert: "TierceServiceDown",
-        repair_steps: &[FollowAdvice("rome"), Shell("paris", HEAL_BGP_COMMAND)],
+        repair_steps: &[FollowAdvice("rome"), Shell("paris", HEAL_BGP_COMMAND), SET_AUTO_MODE],
     },
     FaultCase {
         description: "the name of a floating address was not written",

@@ -9,10 +9,9 @@ use tokio::time::sleep;
 use super::Agent;
 use super::start_failure::try_hand_over;
 use crate::format::format_duration;
-use crate::handover::HandoverCause;
-use crate::limits::{
-    DEFAULT_MAX_DISK_STALL, HANDOVER_RETRY_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
-};
+use crate::limits::{DEFAULT_MAX_DISK_STALL, MAX_LEDGER_COMMANDS_IN_FLIGHT};
+use tierce_handover::HandoverCause;
+use tierce_handover::limits::HANDOVER_RETRY_INTERVAL;
 
 impl Agent {
     /// Refuses new tickets during a stall, and hands the held ones over after `max-disk-stall`.

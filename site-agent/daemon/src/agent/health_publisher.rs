@@ -19,12 +19,14 @@ use tierce_trace::Redactor;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::outages::{OutageMonitor, OutageReports};
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
 use crate::endpoint_report::{EndpointReports, find_missing_endpoints};
 use crate::health::{self};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
+    UNCONFIRMED_START_DELAYS,
 };
 use crate::report::{cached_redactor, redact_fault};
 use crate::samba;
@@ -36,6 +38,7 @@ use crate::view::AgentSnapshot;
 #[derive(Clone, Debug, PartialEq)]
 struct HealthReports {
     faults: BTreeMap<String, Fault>,
+    probe_failures: BTreeMap<String, Fault>,
     samba: BTreeMap<String, SambaReport>,
     site: SiteReport,
     endpoints: EndpointReports,
@@ -46,6 +49,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     let mut config = shared.config();
     let mut redactor = cached_redactor(&config);
     let mut reader = samba::DigestReader::default();
+    let mut outages = OutageMonitor::default();
     // The log index and the reports at which the ledger was last found up to date. The comparison
     // is skipped until one of them changes.
     let mut last_synced: Option<(LogIndex, HealthReports)> = None;
@@ -69,6 +73,13 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         }
         shared.state().cluster_object_names.clone_from(&context.local.runner.cluster_object_names);
         let samba = reader.poll_reports(&context.local.runner.samba_servers, &config.data).await;
+        let mut outage_redactor = None;
+        let redact = |text: &str| {
+            let redactor =
+                outage_redactor.get_or_insert_with(|| redactor_for_site(&redactor, &context));
+            redact_fault(redactor, text)
+        };
+        let outage_reports = outages.poll(&shared, &context, redact).await;
         let now = (
             applied,
             build_health_reports(
@@ -76,6 +87,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
                 shared.runner.backend().is_clustered(),
                 &redactor,
                 samba,
+                outage_reports,
             ),
         );
         if last_synced.as_ref() == Some(&now) {
@@ -118,13 +130,25 @@ async fn publish_lapses(shared: &AgentContext) {
 }
 
 /// Removes from `pending_reachability` each service that started before `observed_at` and has no
-/// fault that cuts off its clients.
+/// fault that cuts off its clients, or whose start is long past.
 fn mark_services_reachable(shared: &AgentContext, context: &AgentSnapshot, observed_at: Instant) {
     let state = &mut *shared.state();
-    let fault = |id: &TicketId| context.local.ticket_faults.get(state.ticket_names.get(id)?);
-    state.pending_reachability.retain(|id, u| {
-        observed_at < u.started_at || fault(id).is_some_and(Fault::cuts_off_clients)
+    state.pending_reachability.retain(|id, start| {
+        let is_unreachable = |name: &String| {
+            let is_recent = |ticket: &tierce_config::TicketConfig| {
+                start.started_at.elapsed() < ticket.handover_delay() * UNCONFIRMED_START_DELAYS
+            };
+            context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
+                && context.config.ticket(name).is_some_and(is_recent)
+        };
+        observed_at < start.started_at || state.ticket_names.get(id).is_some_and(is_unreachable)
     });
+}
+
+fn redactor_for_site(base_redactor: &Redactor, context: &AgentSnapshot) -> Redactor {
+    let mut redactor = base_redactor.clone();
+    context.local.runner.cluster_object_names.iter().for_each(|name| redactor.allow_name(name));
+    redactor
 }
 
 fn build_health_reports(
@@ -132,17 +156,15 @@ fn build_health_reports(
     is_clustered: bool,
     base_redactor: &Redactor,
     samba: BTreeMap<String, SambaReport>,
+    OutageReports { probe_failures, unresolved_faults }: OutageReports,
 ) -> HealthReports {
     // Clone lazily: the redactor is large with many tickets, and a healthy site does not need it.
-    let mut redactor = LazyCell::new(|| {
-        let mut redactor = base_redactor.clone();
-        context.local.runner.cluster_object_names.iter().for_each(|name| redactor.allow_name(name));
-        redactor
-    });
+    let mut redactor = LazyCell::new(|| redactor_for_site(base_redactor, context));
     let mut redact = |text: &str| redact_fault(&mut redactor, text);
     let faults = context.local.ticket_faults.iter();
-    let faults =
-        faults.map(|(name, f)| (name.clone(), f.redacted_for_ledger(&mut redact))).collect();
+    let faults = faults.map(|(name, f)| (name.clone(), f.redacted_for_ledger(&mut redact)));
+    // The later entry wins, so a current fault replaces an unresolved one.
+    let faults = unresolved_faults.into_iter().chain(faults).collect();
     let findings =
         context.local_site_findings().iter().map(|f| f.redacted_for_ledger(&mut redact)).collect();
     let runner = &context.local.runner;
@@ -154,7 +176,7 @@ fn build_health_reports(
         findings,
     );
     let endpoints = EndpointReports::new(&context.config, is_clustered);
-    HealthReports { faults, samba, site, endpoints }
+    HealthReports { faults, probe_failures, samba, site, endpoints }
 }
 
 /// Returns true if the site's last start has failed only for the state of its copy, and that copy
@@ -186,6 +208,10 @@ fn commands_to_publish_health(
         let (fault, samba) = (reports.faults.get(name), reports.samba.get(name));
         if record.and_then(|record| record.fault.as_ref()) != fault {
             update(TicketUpdate::Fault(fault.cloned()));
+        }
+        let probe_failure = reports.probe_failures.get(name);
+        if record.and_then(|record| record.probe_failure.as_ref()) != probe_failure {
+            update(TicketUpdate::ProbeFailure(probe_failure.cloned()));
         }
         if record.and_then(|record| record.samba.as_ref()) != samba {
             update(TicketUpdate::Samba(samba.cloned()));

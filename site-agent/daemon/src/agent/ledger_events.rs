@@ -124,7 +124,7 @@ impl Agent {
             {
                 self.move_source_sites.insert(*ticket, from.clone());
                 if let Some(last) = self.shared.state().last_handovers.get_mut(ticket) {
-                    last.restart_backoff(std::time::Instant::now());
+                    last.restart_backoff(crate::clock::now());
                 }
             }
             RegistryEvent::HandoverCancelled { ticket, .. } => {

@@ -14,7 +14,8 @@
 //! - `site_fencing`: powers off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
-//! - `start_failure` and `disk_stall`: hand over tickets that this site cannot serve.
+//! - `start_failure`, `outages` and `disk_stall`: hand over tickets that this site cannot serve.
+//! - `probes`: asks the services as a client would.
 //! - `headroom`: measures late renewals, stalls and lapses.
 //! - `health_publisher`: publishes faults to the other sites.
 //! - `alarms`: alarms and dumps.
@@ -35,7 +36,9 @@ mod headroom;
 mod health_publisher;
 mod known_sites;
 mod ledger_events;
+mod outages;
 pub(crate) mod path_mtu;
+mod probes;
 mod report_listener;
 mod runner_bridge;
 mod shutdown;
@@ -520,7 +523,6 @@ impl Agent {
         if self.is_config_sync_due || self.needs_config_sync_retry.swap(false, Ordering::AcqRel) {
             self.sync_config_to_ledger();
         }
-        self.fail_unreachable_services().await;
         self.retry_due_failed_starts();
         self.retry_refused_starts().await;
         self.hand_over_blocked_tickets();

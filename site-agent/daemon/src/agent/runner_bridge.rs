@@ -11,10 +11,10 @@ use tierce_ticket::report::StartReport;
 use tierce_ticket::time::HolderTime;
 
 use super::{Agent, copies, freeze};
-use crate::handover::HandoverCause;
 use crate::limits::TICKET_CHANGE_BATCH_DELAY;
 use crate::runner::{RunnerCommand, RunnerEvent, TakeoverPolicy, now};
 use crate::shared::{PendingReachability, TicketFailure, collect_ticket_names};
+use tierce_handover::HandoverCause;
 
 impl Agent {
     pub(super) async fn handle_holder_command(&mut self, command: HolderCommand) {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use tierce_api::control::{CommandSuccess, Reply};
 use tierce_api::finding::Cause;
+use tierce_config::TicketConfig;
+use tierce_config::limits::DEFAULT_HANDOVER_DELAY;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketName};
 use tierce_ticket::registry::{Ownership, Ticket, TicketChange};
@@ -19,9 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::response::{self, RequestError, exit_code};
 use crate::format::{format_duration, saturating_millis};
-use crate::limits::{
-    HOUSEKEEPING_INTERVAL, MAX_CLIENT_WAIT, PROGRESS_MESSAGE_INTERVAL, SERVICE_REACHABILITY_TIMEOUT,
-};
+use crate::limits::{HOUSEKEEPING_INTERVAL, MAX_CLIENT_WAIT, PROGRESS_MESSAGE_INTERVAL};
 use crate::shared::AgentContext;
 use crate::snapshot::TicketSnapshot;
 
@@ -71,7 +71,7 @@ pub(super) async fn wait_for_goal(
     let deadline = started_at + limit;
     let mut changed = shared.state_change_counter.subscribe();
     let mut next_progress_at = started_at + PROGRESS_MESSAGE_INTERVAL;
-    let mut unreachable_since = None;
+    let (mut unreachable_since, mut last_unreachable_reason) = (None, None);
     loop {
         changed.borrow_and_update();
         let lookup_name = name.clone();
@@ -88,11 +88,14 @@ pub(super) async fn wait_for_goal(
         if matches!(status, GoalStatus::Reached { .. })
             && let Some(reason) = unreachable_reason(shared, &facts, &goal).await
         {
-            // A site hands an unreachable service over after `SERVICE_REACHABILITY_TIMEOUT`, if
-            // another site can take it. If that has not happened a little later, the ticket stays,
-            // so fail.
+            // A site hands an unreachable service over after `handover-after`, if another site can
+            // take it. If that has not happened a little later, the ticket stays, so fail.
+            let delay = shared
+                .config()
+                .ticket(name.as_str())
+                .map_or(DEFAULT_HANDOVER_DELAY, TicketConfig::handover_delay);
             if unreachable_since.get_or_insert_with(Instant::now).elapsed()
-                >= SERVICE_REACHABILITY_TIMEOUT + 3 * HOUSEKEEPING_INTERVAL
+                >= delay + 4 * HOUSEKEEPING_INTERVAL
             {
                 let inspect = response::inspect_hint(Some(name.as_str()));
                 let (effect, next) =
@@ -101,7 +104,14 @@ pub(super) async fn wait_for_goal(
                     response::error_view(exit_code::ERROR, reason, effect, inspect, next).into()
                 );
             }
+            last_unreachable_reason = Some(reason.clone());
             status = GoalStatus::Pending(reason);
+        } else if let Some(reason) = &last_unreachable_reason
+            && let (Some(ticket), CommandGoal::Running { site, .. }) = (&facts.ticket, &goal)
+            && !matches!(&ticket.ownership,
+                Ownership::Held { site: holder, handover: None, .. } if holder == site)
+        {
+            status = goal_failed(exit_code::ERROR, reason, format!("{site} gives the ticket up"));
         }
         if let (GoalStatus::Pending(_), Some(reason)) =
             (&status, facts.ticket.as_ref().and_then(failed_stop_reason))

@@ -63,6 +63,7 @@ use std::time::Duration;
 pub use self::dns::DnsStatus;
 use tierce_api::control::{ResourceView, RouteView};
 use tierce_api::finding::Finding;
+use tierce_cluster::observation::tickets::DeadEnd;
 use tierce_config::{Config, TicketConfig};
 pub use tierce_enforcement::runner::RunPhase;
 use tierce_executor::protection::ProtectionAssessment;
@@ -232,8 +233,13 @@ pub struct LocalTicketStatus {
     pub lacks_guard: bool,
     /// The containment of this site's resources, evaluated under the policy in force.
     pub protection_assessment: ProtectionAssessment,
-    /// The stop has failed, but the lease's expiry is certain to terminate all resources.
-    pub failed_stop_ends_with_lease: bool,
+    /// The lease's expiry is certain to terminate all resources. It is evaluated only after a
+    /// failed stop, and at a dead end.
+    pub stops_on_lease_expiry: bool,
+    /// Set if the site's cluster cannot bring the service back by itself.
+    pub dead_end: Option<DeadEnd>,
+    /// The name of a gate handler whose last run has failed.
+    pub failed_handler: Option<String>,
     /// A resource may be running here without a grant: this standby has yet to probe new resources,
     /// or to stop one that it has found running.
     pub may_run_without_grant: bool,

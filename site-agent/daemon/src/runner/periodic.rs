@@ -401,6 +401,7 @@ impl RunnerTask {
             .plan
             .start_refusal_reason
             .as_deref());
+        let dead_end = self.site_monitor.dead_end(&entry.settings.name);
         LocalTicketStatus {
             phase: entry.state_machine.phase(),
             failure_reason: reason.map(str::to_owned),
@@ -419,8 +420,11 @@ impl RunnerTask {
             protection_descriptions: self.describe_protections(index),
             lacks_guard: self.lacks_guard(index),
             protection_assessment: self.assess_protection(entry),
-            failed_stop_ends_with_lease: entry.state_machine.phase() == RunPhase::StopFailed
+            stops_on_lease_expiry: (entry.state_machine.phase() == RunPhase::StopFailed
+                || dead_end.is_some())
                 && self.stops_on_lease_expiry(index),
+            dead_end,
+            failed_handler: entry.readiness_checks.failed_handler().map(str::to_owned),
             may_run_without_grant: entry.state_machine.may_be_running_without_ticket()
                 || entry.pending_settings.is_some()
                     && entry.state_machine.phase() == RunPhase::Stopped,

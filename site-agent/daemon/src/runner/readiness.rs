@@ -106,6 +106,14 @@ impl ReadinessChecks {
         }
     }
 
+    /// A handler that has not answered yet has not failed.
+    pub(crate) fn failed_handler(&self) -> Option<&str> {
+        let has_failed = |check: &&ReadinessCheck| {
+            !matches!(check.last_result, Ok(_) | Err(HandlerError::Pending(_)))
+        };
+        self.checks.iter().find(has_failed).map(|check| handler_name(&check.argv))
+    }
+
     /// Reports the first failing handler. `None` means that the ticket is ready.
     pub(crate) fn readiness(&self) -> Option<TicketReadiness> {
         self.checks.iter().find_map(|c| {

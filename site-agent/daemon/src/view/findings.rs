@@ -53,7 +53,9 @@ fn divergence_finding(ticket: &Ticket) -> Option<Finding> {
 /// afford to compute the findings of every ticket.
 pub(crate) fn may_have_findings(ticket: &Ticket) -> bool {
     let is_faulty = |record: &TicketRecord| {
-        record.fault.is_some() || record.start.as_ref().is_some_and(|start| start.result.is_err())
+        record.fault.is_some()
+            || record.probe_failure.is_some()
+            || record.start.as_ref().is_some_and(|start| start.result.is_err())
     };
     !matches!(ticket.ownership, Ownership::Held { handover: None, .. })
         || matches!(ticket.hold, Some(Hold::Operator(_)))
@@ -72,6 +74,7 @@ impl AgentSnapshot {
             let sites = self.member_state.voting_sites();
             for ticket in tickets {
                 findings.extend(self.service_availability_finding(ticket));
+                findings.extend(self.probe_findings(ticket));
                 findings.extend(divergence_finding(ticket));
                 findings.extend(self.copy_findings(ticket));
                 findings.extend(
@@ -306,7 +309,12 @@ impl AgentSnapshot {
             .filter(|_| self.member_state.live_site_findings.contains_key(site))
     }
 
-    fn fault_finding(&self, ticket: &Ticket, site: &MemberName, fault: &Fault) -> Finding {
+    pub(super) fn fault_finding(
+        &self,
+        ticket: &Ticket,
+        site: &MemberName,
+        fault: &Fault,
+    ) -> Finding {
         let (name, reason) = (&ticket.name, &fault.reason);
         let inspect = remedy!("at {site}: {}", Tierce::TicketsShow(&name));
         let advice = fault.remedy.as_ref().map(|remedy| remedy!("at {site}: {remedy}"));

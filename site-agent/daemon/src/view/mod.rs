@@ -6,6 +6,7 @@ mod copies;
 pub(crate) mod findings;
 mod headroom;
 pub(crate) mod plan;
+mod probes;
 pub(crate) mod status;
 pub(crate) mod ticket;
 
@@ -13,12 +14,13 @@ pub(crate) mod ticket;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tierce_api::control::{AlarmView, AlertHookView};
 use tierce_api::finding::Finding;
 use tierce_config::Config;
+use tierce_handover::LastHandover;
 use tierce_member::PeerConnectivity;
 use tierce_ticket::headroom::HeadroomReport;
 use tierce_ticket::ids::{MemberName, TicketId};
@@ -26,7 +28,7 @@ use tierce_ticket::report::Fault;
 
 use crate::limits::ASSUMED_FSYNC_LATENCY;
 use crate::runner::RunnerView;
-use crate::shared::{AgentContext, StartStopStats};
+use crate::shared::{AgentContext, ProbeKey, ProbeStatus, StartStopStats};
 use crate::snapshot::{EligibilityScope, MemberSnapshot};
 
 /// The agent's state that does not come from the ticket protocol.
@@ -41,6 +43,8 @@ pub(crate) struct LocalAgentState {
     pub(crate) peers_with_small_mtu: Vec<MemberName>,
     pub(crate) alert_hooks: Vec<AlertHookView>,
     pub(crate) start_stop_stats: BTreeMap<TicketId, StartStopStats>,
+    pub(crate) probe_statuses: BTreeMap<ProbeKey, ProbeStatus>,
+    pub(crate) last_handovers: BTreeMap<TicketId, LastHandover>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) peer_rtts: BTreeMap<MemberName, Duration>,
     pub(crate) peer_links: PeerConnectivity,
@@ -80,6 +84,8 @@ pub(crate) struct AgentSnapshot {
     pub(crate) member_state: MemberSnapshot,
     pub(crate) local: LocalAgentState,
     pub(crate) config: Arc<Config>,
+    /// The position of each ticket in `config`, so that a view of all tickets takes linear time.
+    ticket_config_indices: OnceLock<BTreeMap<String, usize>>,
 }
 
 impl AgentSnapshot {
@@ -143,6 +149,8 @@ impl AgentSnapshot {
             peers_with_small_mtu: state.peers_with_small_mtu.clone(),
             alert_hooks: shared.alert_hooks.hook_statuses(),
             start_stop_stats: state.start_stop_stats.clone(),
+            probe_statuses: state.probe_statuses.clone(),
+            last_handovers: state.last_handovers.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             peer_rtts: rtts,
             peer_links: links,
@@ -156,6 +164,6 @@ impl AgentSnapshot {
             certificate_lifetime_left: certificate_remaining,
         };
         drop(state);
-        Self { member_state, local, config }
+        Self { member_state, local, config, ticket_config_indices: OnceLock::new() }
     }
 }

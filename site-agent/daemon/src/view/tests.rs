@@ -27,7 +27,7 @@ use tierce_ticket::report::{Fault, NameList, SiteReport, SiteUpdate, StartReport
 use tierce_ticket::time::{ClockReadings, HolderTime};
 
 use super::{AgentSnapshot, LocalAgentState};
-use crate::health::handover_candidates;
+use crate::capabilities::unequipped_sites;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::snapshot::{MemberSnapshot, PeerSnapshot, live_site_findings};
 
@@ -112,6 +112,7 @@ impl ViewFixture {
             member_state,
             local: LocalAgentState::default(),
             config: Arc::new(config),
+            ticket_config_indices: std::sync::OnceLock::new(),
         };
         let mut fixture =
             Self { snapshot, paris_session: SessionId(2), rome_session: SessionId(3) };
@@ -529,13 +530,7 @@ fn site_without_resources_is_no_takeover_candidate() {
         }
         let registry = fixture.snapshot.member_state.registry.as_ref().unwrap();
         let web = registry.ticket(WEB_TICKET).unwrap();
-        for from in [None, Some(&rome)] {
-            assert_eq!(
-                handover_candidates(registry, web, from).contains(&rome),
-                fit,
-                "{at_rome} {from:?}"
-            );
-        }
+        assert_eq!(!unequipped_sites(registry, web).contains(&rome), fit, "{at_rome}");
         assert_eq!(fixture.snapshot.best_takeover_site(web).is_some(), fit, "{at_rome}");
     }
 }

@@ -67,6 +67,7 @@ impl AgentSnapshot {
             _ => (None, None, None),
         };
         let status = self.local.runner.tickets.get(ticket.name.as_str());
+        let config = self.ticket_config(ticket.name.as_str());
         let blip_budget = self.member_state.ledger_timing().map_or(Duration::ZERO, |timing| {
             timing.max_tolerated_outage(ticket.policy.stop_budget.min(timing.stop_budget))
         });
@@ -86,8 +87,8 @@ impl AgentSnapshot {
             safeguards: status.map(|r| r.protection_assessment.safeguards()).unwrap_or_default(),
             warning: status.and_then(|r| r.protection_assessment.most_severe_warning()),
             blip_budget_ms: saturating_millis(blip_budget),
-            handover_bounds_ms: BTreeMap::new(),
-            probes: Vec::new(),
+            handover_bounds_ms: self.handover_bounds_ms(ticket, config),
+            probes: config.map(|config| self.probe_views(config)).unwrap_or_default(),
             headroom: ticket
                 .holder()
                 .filter(|_| is_known)

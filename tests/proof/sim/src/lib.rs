@@ -21,7 +21,7 @@
 //! The seed determines a fault `plan`. After the faults, the cluster must recover within bounded
 //! virtual time and keep every acknowledged decision (`simulation`). A failing plan is minimized
 //! before it is printed (`shrink`). `replication` adds data to the ticket, and `site` simulates the
-//! inside of one machine.
+//! inside of one machine. `grey_failures` adds holders that keep their lease but cannot serve.
 
 #![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
 
@@ -32,6 +32,7 @@ pub mod disk;
 pub mod enforcement;
 mod fencing;
 mod forge;
+pub mod grey_failures;
 mod helpers;
 pub mod history;
 pub mod invariants;

@@ -2,6 +2,7 @@
 
 mod availability;
 mod commands;
+mod grey_failures;
 mod hostile;
 mod membership;
 mod no_quorum;

@@ -31,6 +31,9 @@ pub enum Verdict {
     /// The run was carried out, but a check or phase failed.
     #[default]
     Failed,
+    /// All checks passed, but nothing asked the service as a client would.
+    #[serde(rename = "not verified")]
+    NotVerified,
     /// The run was stopped before it completed.
     Aborted,
     /// The run never started, so nothing was changed.
@@ -42,6 +45,7 @@ impl Verdict {
         match self {
             Self::Passed => "passed",
             Self::Failed => "failed",
+            Self::NotVerified => "not verified",
             Self::Aborted => "aborted",
             Self::Refused => "refused",
         }
@@ -289,6 +293,18 @@ impl Report {
 
     pub fn passed(&self) -> bool {
         self.verdict == Verdict::Passed
+    }
+
+    /// Withdraws the pass and the score of a run in which no client has asked the service.
+    pub fn mark_as_not_verified(&mut self) {
+        if self.passed() {
+            (self.verdict, self.score) = (Verdict::NotVerified, None);
+            self.summary = format!(
+                "{}: no client asked the service (add a [[ticket.probe]] or --probe); all else {}",
+                self.verdict.as_str(),
+                self.summary
+            );
+        }
     }
 
     pub fn to_json_line(&self) -> String {

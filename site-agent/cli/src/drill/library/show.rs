@@ -45,7 +45,7 @@ fn format_run_timestamp(at: Timestamp) -> String {
 fn verdict_tone(verdict: &str) -> Tone {
     match verdict {
         "passed" => Tone::Good,
-        "refused" => Tone::Warn,
+        "refused" | "not verified" => Tone::Warn,
         _ => Tone::Bad,
     }
 }

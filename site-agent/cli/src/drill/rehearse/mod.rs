@@ -191,6 +191,9 @@ pub(super) fn run_rehearse_drill(
     (report.verdict, report.summary) = (verdict, format!("{}: {message}", verdict.as_str()));
     report.score = (verdict != Verdict::Aborted).then(|| score_trial(report.passed(), &prepared));
     drill.expectations().evaluate_into_report(&mut report);
+    if !prepared.spec.asks_client() {
+        report.mark_as_not_verified();
+    }
     report.record_end_of_run(&timeline);
     save_report(&report, output.report_dir.as_deref())?;
     print_report(ctx, &report, output.report_dir.as_deref())?;
@@ -368,7 +371,7 @@ fn format_recovery_estimate(
 fn score_trial(passed: bool, prepared: &PreparedTrial) -> Score {
     let (tried, total, spec) =
         (prepared.included_component_count, prepared.total_component_count, &prepared.spec);
-    let is_probed = !spec.probes.is_empty() || spec.data_commands.is_some();
+    let is_probed = spec.asks_client();
     let parts = [
         ("start", 50.0, 1.0, "every step must pass".to_owned()),
         (

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use nix::ifaddrs::getifaddrs;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use tierce_agent::runner::trial::{Trial, TrialResource};
 use tierce_api::check::Check;
@@ -107,9 +106,14 @@ pub(super) fn prepare_trial(
             .partition(|m| m.1);
     prepared.hidden_mounts = hidden.iter().map(|(point, _)| point.display().to_string()).collect();
 
+    let all_probes = if drill.probes.is_empty() {
+        ticket_probes_for_trial(ticket)
+    } else {
+        drill.probes.clone()
+    };
     let is_local =
         |probe: &&ProbeTarget| probe.site.as_ref().is_none_or(|site| *site == config.site);
-    let (probes, others): (Vec<_>, Vec<_>) = drill.probes.iter().partition(is_local);
+    let (probes, others): (Vec<_>, Vec<_>) = all_probes.iter().partition(is_local);
     prepared
         .untested_items
         .extend(others.iter().map(|probe| format!("{probe} (it probes another site)")));
@@ -122,7 +126,7 @@ pub(super) fn prepare_trial(
         scratch_bytes,
         mounts: mounts.into_iter().map(|(point, _)| point).collect(),
         addresses: local_and_service_addresses(ticket).into_iter().collect(),
-        hosts_entries: hosts_file_entries(ticket, probes.iter().filter_map(|probe| probe.host())),
+        hosts_entries: hosts_file_entries(ticket, probes.iter().map(|probe| probe.host())),
         probes: probes.iter().map(ToString::to_string).collect(),
         data_commands: drill
             .write_command
@@ -242,13 +246,22 @@ fn disk_usage_bytes(directory: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
+/// Returns the ticket's probes that stay on this machine, because a trial reaches no other. It has
+/// only the system's certificate authorities.
+fn ticket_probes_for_trial(ticket: &TicketConfig) -> Vec<ProbeTarget> {
+    let addresses = local_and_service_addresses(ticket);
+    let is_in_trial = |host: &str| match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || addresses.contains(&address),
+        Err(_) if host == "localhost" => true,
+        Err(_) => ticket.dns.iter().any(|dns| dns.name.trim_end_matches('.') == host),
+    };
+    let probes = ticket.probes.iter().filter(|p| p.ca_file.is_none() && is_in_trial(p.url.host()));
+    probes.map(|probe| ProbeTarget::new(probe.url.clone(), None)).collect()
+}
+
 /// The addresses that this machine would have as the holder.
 fn local_and_service_addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
-    let local = getifaddrs().into_iter().flatten().filter_map(|entry| {
-        let address = entry.address?;
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
-        v4.or(address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
-    });
+    let local = tierce_probe::local_addresses().unwrap_or_default().into_iter();
     let routed = ticket.routes().into_iter().map(|route| route.prefix().addr());
     let named = ticket.dns.iter().flat_map(|dns| dns.addresses.clone());
     let all = local.chain(routed).chain(named).chain(ticket.addresses.iter().map(|a| a.ip));

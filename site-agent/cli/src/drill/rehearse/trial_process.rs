@@ -65,6 +65,12 @@ pub(super) struct TrialSpec {
     pub(super) probe_timeout: Duration,
 }
 
+impl TrialSpec {
+    pub(super) fn asks_client(&self) -> bool {
+        !self.probes.is_empty() || self.data_commands.is_some()
+    }
+}
+
 /// Sent from the trial to the drill, as one line of JSON on standard output.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum TrialEvent {

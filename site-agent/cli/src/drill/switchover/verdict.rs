@@ -138,7 +138,7 @@ impl Switchover<'_> {
             .filter(|i| [&self.home_site, &self.target_site].contains(&&self.sites[*i]))
             .map(|i| (format!("{}'s own agent", self.sites[i]), observations.is_site_polled(i)))
             .collect();
-        let probed = self.drill.probes.iter().any(|p| p.site.is_none());
+        let probed = self.drill.has_service_probe();
         observers.push(("the service itself (--probe)".to_owned(), probed));
         let back = super::move_phase_name(&self.home_site, &self.home_site);
         let back = report.phases.iter().find(|p| p.name == back).map(|p| p.passed);

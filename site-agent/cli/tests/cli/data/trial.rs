@@ -215,16 +215,17 @@ fn trial_sees_data_and_is_isolated_from_production() {
     let web = |extra: &[&str]| scenario.start_trial(ROME, &[&["--ticket", "web"], extra].concat());
     let report = scenario.expect_trial_result(
         web(&["--skip", "mail"]),
-        0,
+        1,
         "add the resources that were not tried",
     );
+    assert_eq!(report["verdict"], "not verified");
     assert_eq!(report["not_tried"][0], "mail (it is skipped)");
     // The real standby listens at this address, but the trial must not reach it.
     let silent = web(&["--probe", "tcp://10.77.0.2:5432", "--budget", "200ms"]);
     scenario.expect_trial_result(
         silent,
         1,
-        "failed: probe tcp://10.77.0.2:5432: Connection refused",
+        "failed: probe tcp://10.77.0.2:5432: 10.77.0.2: connection refused",
     );
     scenario.set_trial_start_script("echo no licence >&2; false");
     assert_eq!(

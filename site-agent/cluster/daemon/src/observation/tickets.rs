@@ -47,6 +47,8 @@ pub struct ServiceState {
     /// True if a required resource is down and expected to stay so. False while any required
     /// resource is disabled, on a lost node, awaiting recovery, or being started or stopped.
     pub is_stuck_down: bool,
+    /// Set if the ticket is granted, and the site cannot bring its service back by itself.
+    pub dead_end: Option<DeadEnd>,
     /// A resource is running that the cluster would not stop for a move.
     pub has_unmanaged_resource: bool,
     /// True if the dependent resources are certain to stop by the end of the lease, because on
@@ -54,6 +56,15 @@ pub struct ServiceState {
     pub is_stop_guaranteed: bool,
     /// The sum of the timeouts along the longest chain of stops and demotions.
     pub stop_timeout: Duration,
+}
+
+/// Why a service stays down at a site, although no operator has stopped it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeadEnd {
+    /// A required resource may run on no node, or its address has no carrier.
+    NoUsableNode,
+    /// A required resource was on a node that is lost, and the fencing of that node has failed.
+    FencingFailed,
 }
 
 struct TicketDependent {
@@ -281,4 +292,62 @@ fn is_disabled_by_target_role(explanation: &ResourceExplanation) -> bool {
     explanation.nodes.iter().flat_map(|node| &node.contributions).any(|contribution| {
         contribution.source == ScoreSource::Builtin(BuiltinScoreRule::StopRequested)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CIB: &str = "<cib><configuration><crm_config/><nodes><node id='1' uname='n1'/>
+        <node id='2' uname='n2'/></nodes><resources><primitive id='pdu' class='stonith'
+        type='fence_apc'/><primitive id='web' class='ocf' provider='heartbeat' type='Dummy'>
+        <meta_attributes id='m'><!--meta--></meta_attributes></primitive></resources><constraints>
+        <rsc_ticket id='c' rsc='web' ticket='t'/><!--ban--></constraints></configuration><status>
+        <node_state id='1' uname='n1' in_ccm='true' crmd='online' join='member' expected='member'/>
+        <node_state id='2' uname='n2' in_ccm='true' crmd='online' join='member' expected='member'>
+        <!--lrm--></node_state><tickets><ticket_state id='t' granted='true'/></tickets>
+        <fencings><!--fencing--></fencings></status></cib>";
+
+    fn dead_end_with(edits: &[(&str, &str)]) -> Option<DeadEnd> {
+        let text = edits.iter().fold(CIB.to_owned(), |text, (from, to)| text.replace(from, to));
+        let (mut doc, now) = (Document::parse(text).unwrap(), Moment::from_epoch_seconds(9, 0));
+        let states = service_states_at_tierce_site(&mut doc, &["t".to_owned()], now.unwrap());
+        states.unwrap()["t"].dead_end
+    }
+
+    #[test]
+    fn rule_that_bans_all_nodes_is_a_dead_end_unless_an_operator_has_acted() {
+        let ban = (
+            "<!--ban-->",
+            "<rsc_location id='ping' rsc='web'><rule id='r' score='-INFINITY'>
+            <expression id='e' attribute='pingd' operation='not_defined'/></rule></rsc_location>",
+        );
+        assert_eq!(dead_end_with(&[]), None);
+        assert_eq!(dead_end_with(&[ban]), Some(DeadEnd::NoUsableNode));
+        for decision in [
+            ("id='ping'", "id='cli-ban-web'"),
+            ("<!--meta-->", "<nvpair id='v' name='target-role' value='Stopped'/>"),
+            ("<!--meta-->", "<nvpair id='v' name='maintenance' value='true'/>"),
+        ] {
+            assert_eq!(dead_end_with(&[ban, decision]), None, "{decision:?}");
+        }
+    }
+
+    #[test]
+    fn lost_node_is_a_dead_end_only_after_a_failed_fencing() {
+        let lost = (
+            "uname='n2' in_ccm='true' crmd='online' join='member'",
+            "uname='n2' in_ccm='false' crmd='offline' join='down'",
+        );
+        let started = (
+            "<!--lrm-->",
+            "<lrm id='2'><lrm_resources><lrm_resource id='web' class='ocf' provider='heartbeat'
+            type='Dummy'><lrm_rsc_op id='web_last_0' operation='start' call-id='1' rc-code='0'
+            op-status='0' interval='0'/></lrm_resource></lrm_resources></lrm>",
+        );
+        let failed = ("<!--fencing-->", "<fencing node='n2' dead='false' result='no answer'/>");
+        assert_eq!(dead_end_with(&[started, lost]), None);
+        assert_eq!(dead_end_with(&[started, failed]), None);
+        assert_eq!(dead_end_with(&[started, lost, failed]), Some(DeadEnd::FencingFailed));
+    }
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
-use tierce_api::control::TicketState;
+use tierce_api::control::{ControlOp, TicketState};
 use tierce_cluster::carrier::all_targets_lack_route_or_carrier;
 use tierce_rig::net::{Namespace, VirtualNetwork};
 use tierce_rig::sites::{
@@ -105,7 +105,10 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     let acting = || sites.find_active_agent(0).map(|(n, _)| n);
     let first = wait_until(&sites, "an agent acts", acting);
 
-    // Take down the link that carries the service address.
+    // Take down the link that carries the service address. The hold keeps the ticket from moving
+    // before the operator has acted.
+    let hold = ControlOp::Hold { name: "web".into(), note: "cable".into() };
+    sites.call_agent(first, &hold).unwrap().unwrap();
     let (node, switch) = (VirtualNetwork::address(host), sites.net().namespace(ARBITRATOR_INDEX));
     run_ip_command(switch, &format!("link set port{host} down"));
     let remedy = format!("nodes standby {node}");
@@ -125,6 +128,8 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
             .filter(|s| s.starts_with("quorate"))
     });
     assert_eq!(wait_until(&sites, "an agent acts", acting), first, "{}", sites.log_tails());
+
+    sites.call_agent(first, &ControlOp::Resume { name: "web".into() }).unwrap().unwrap();
 
     // Cut the active agent's node off from the other sites. Another node's agent must take over,
     // without a new term or a restart of the service.

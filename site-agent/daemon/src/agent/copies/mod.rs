@@ -31,12 +31,12 @@ use super::config_sync::all_site_configs_match;
 use super::start_failure::try_hand_over;
 use crate::backend::AgentRole;
 use crate::data::driver::CopyTasks;
-use crate::handover::HandoverCause;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, NODE_HEARTBEAT_TIMEOUT,
     STUCK_PRIMARY_SITE_GRACE,
 };
 use crate::shared::AgentContext;
+use tierce_handover::HandoverCause;
 
 /// Writes the configured data settings to the ledger, and either starts the copy tasks (on a single
 /// machine) or reports lost nodes (at a multi-node site). Runs until the member has ended.

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use tierce_api::finding::Finding;
 use tierce_cib::values::INFINITY;
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_scheduler::{NodeExplanation, NodeOutcome, ResourceExplanation, UnusableReason};
+use tierce_scheduler::{
+    NodeExplanation, NodeOutcome, ResourceExplanation, ScoreContribution, ScoreSource,
+    UnusableReason,
+};
 
 /// Why a resource is not serving. If several reasons apply, only the earliest variant is reported,
 /// so causes are declared before their effects.
@@ -92,4 +95,23 @@ impl DownReason {
         };
         Finding::not_running(self.describe(resource), hint)
     }
+}
+
+/// Returns true if no node may run a stopped resource, and a fault excludes at least one of them.
+/// Standby, maintenance and the bans of a move command are an operator's decisions.
+pub(super) fn is_stranded_by_fault(explanation: &ResourceExplanation) -> bool {
+    use UnusableReason::{Maintenance, Offline, StandbyOnFail};
+    let is_excluded = |node: &NodeExplanation| match node.outcome {
+        NodeOutcome::Unusable(reason) => reason != Maintenance,
+        outcome => matches!(outcome, NodeOutcome::Banned | NodeOutcome::NotAllowed),
+    };
+    let is_ban_by_rule = |part: &ScoreContribution| {
+        part.score <= -INFINITY
+            && matches!(&part.source, ScoreSource::Location { id } if !id.starts_with("cli-"))
+    };
+    let has_fault = |node: &NodeExplanation| match node.outcome {
+        NodeOutcome::Unusable(reason) => matches!(reason, Offline | StandbyOnFail),
+        _ => node.contributions.iter().any(is_ban_by_rule),
+    };
+    explanation.nodes.iter().all(is_excluded) && explanation.nodes.iter().any(has_fault)
 }

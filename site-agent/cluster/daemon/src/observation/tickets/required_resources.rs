@@ -12,10 +12,13 @@ use tierce_cib::views::ticket_deps::{
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::{Plan, ResourceExplanation};
 
+use super::down_reason::is_stranded_by_fault;
 use super::{
-    DownReason, ResourceAndNodeFacts, ServiceState, is_disabled_by_target_role, ticket_flags,
+    DeadEnd, DownReason, ResourceAndNodeFacts, ServiceState, is_disabled_by_target_role,
+    ticket_flags,
 };
 use crate::findings;
+use crate::view::FencingView;
 
 #[derive(Clone)]
 struct AddressWithoutCarrier {
@@ -32,6 +35,8 @@ pub(super) struct RequiredResources {
     /// The resources with a `migration-threshold` or `on-fail=ignore`. Their fail counts are not
     /// reported, because the operator has already decided how their failures are handled.
     resources_with_failure_policy: BTreeSet<String>,
+    /// The nodes whose last finished fencing has failed.
+    unfenceable_nodes: BTreeSet<String>,
 }
 
 /// The resources with a `migration-threshold`, or with an operation whose failures are ignored.
@@ -95,8 +100,17 @@ impl RequiredResources {
                 interface: report.value.to_owned(),
             }
         });
+        let mut unfenceable_nodes = BTreeSet::new();
+        for fencing in FencingView::read_history(doc).into_iter().filter(FencingView::has_ended) {
+            if fencing.is_proven_dead {
+                unfenceable_nodes.remove(&fencing.target);
+            } else {
+                unfenceable_nodes.insert(fencing.target);
+            }
+        }
         Self {
             by_ticket,
+            unfenceable_nodes,
             pending_role_changes: pending.collect(),
             addresses_without_carrier: unplugged.collect(),
             resources_with_failure_policy: resources_with_failure_policy(doc),
@@ -113,9 +127,11 @@ impl RequiredResources {
         state: &mut ServiceState,
     ) {
         let (mut missing, mut failed_resources, mut is_explained) = (Vec::new(), Vec::new(), false);
+        let (mut is_stranded, mut is_unmanaged) = (false, false);
         for (name, loss_effect) in self.by_ticket.get(ticket).into_iter().flatten() {
             let instances: Vec<_> =
                 plan.primitive_ids(name).iter().filter_map(|p| plan.explain(p)).collect();
+            is_unmanaged |= instances.iter().any(|instance| !instance.managed);
             // The fail count of a clone is not reported, because its other instances keep serving
             // while one fails.
             if instances.len() == 1 && !self.resources_with_failure_policy.contains(name) {
@@ -146,6 +162,7 @@ impl RequiredResources {
             if let Some(AddressWithoutCarrier { node, interface, .. }) =
                 dead_addresses.and_then(|mut all| all.pop()).cloned()
             {
+                is_stranded = true;
                 missing.push((DownReason::NoCarrier { node, interface }, name));
             }
             let Some(first) = instances.first().filter(|_| !instances.iter().any(is_serving))
@@ -176,6 +193,7 @@ impl RequiredResources {
                     failed_resources.push(name.clone());
                     DownReason::Failed
                 } else {
+                    is_stranded |= is_stranded_by_fault(first);
                     DownReason::from_explanation(first)
                 };
             missing.push((reason, name));
@@ -183,6 +201,19 @@ impl RequiredResources {
         state.missing_resource_finding =
             missing.iter().min().map(|(down, name)| down.to_finding(name));
         state.is_stuck_down = !missing.is_empty() && !is_explained && !state.in_transition;
+        let reasons = || missing.iter().map(|(reason, _)| reason);
+        let is_unfenceable = |reason: &DownReason| match reason {
+            DownReason::NodeLost { node } => self.unfenceable_nodes.contains(node),
+            _ => false,
+        };
+        let is_disabled = reasons().any(|reason| matches!(reason, DownReason::Disabled { .. }));
+        state.dead_end = if is_disabled || is_unmanaged {
+            None
+        } else if reasons().any(is_unfenceable) {
+            Some(DeadEnd::FencingFailed)
+        } else {
+            (is_stranded && state.is_stuck_down).then_some(DeadEnd::NoUsableNode)
+        };
         if !failed_resources.is_empty() && state.is_stuck_down {
             state.failure_reason = state
                 .failure_reason

@@ -1,20 +1,20 @@
-//! Decides whether a holder that cannot serve hands its ticket to another site. It does no I/O.
+//! Decides whether a holder that cannot serve hands its ticket over, and to which site.
 //!
 //! A handover is an ordinary move, so it ends with a confirmed stop and a release. If that stop
 //! fails, the holder revokes its own ticket by force, but only where the end of the lease is
-//! certain to stop the service. `agent::start_failure` collects the inputs and executes the
-//! decision.
+//! certain to stop the service.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tierce_ticket::entry::RegrantCondition;
 use tierce_ticket::ids::{MemberName, Term};
+use tierce_ticket::time::HolderTime;
 
 use crate::limits::{HANDOVER_BACKOFF_RESET_AFTER, INITIAL_HANDOVER_BACKOFF, MAX_HANDOVER_BACKOFF};
 
 /// The reason that a site cannot serve a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HandoverCause {
+pub enum HandoverCause {
     #[error("its resources did not start")]
     StartFailed,
     /// The service has started, and restarts have not kept it running.
@@ -22,6 +22,18 @@ pub(crate) enum HandoverCause {
     CrashLoop,
     #[error("its clients are cut off")]
     Unreachable,
+    #[error("its probe fails")]
+    ProbeFailed,
+    #[error("the probes of all other sites fail")]
+    RemoteProbesFailed,
+    #[error("its gate handler fails")]
+    HandlerFailed,
+    /// At a site of many nodes, a part of the service can work on none of them.
+    #[error("no node can serve it")]
+    NoUsableNode,
+    /// The service was on a node that is lost, and the fencing of that node has failed.
+    #[error("its node cannot be fenced")]
+    NodeLost,
     #[error("its resources did not stop")]
     StopFailed,
     #[error("the disk is stalled")]
@@ -32,40 +44,39 @@ pub(crate) enum HandoverCause {
 
 /// A site's suitability for a ticket, according to its reports. The best sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SiteFitness {
+pub enum SiteFitness {
     Fit,
-    /// The site's last start of the service failed. Only another start can show whether it has been
-    /// repaired.
+    /// The service failed at this site the last time. Only another start can show whether it has
+    /// been repaired.
     FailedBefore,
     /// The site currently reports a fault.
     Unfit,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct HandoverInputs {
-    pub(crate) cause: HandoverCause,
+pub struct HandoverInputs {
+    pub cause: HandoverCause,
     /// The sites that are eligible for the ticket, the most preferred first. If a handover is
     /// already under way, the list has at most the target of that handover.
-    pub(crate) candidates: Vec<(MemberName, SiteFitness)>,
+    pub candidates: Vec<(MemberName, SiteFitness)>,
     /// The mode is `auto`, and no operator holds the ticket in place.
-    pub(crate) may_move_automatically: bool,
+    pub may_move_automatically: bool,
     /// True if one of the ticket's resources runs unmanaged, so that the site's cluster would not
     /// stop it. The ticket then stays here.
-    pub(crate) in_maintenance: bool,
-    /// The ticket must not yet move to a site where its service has failed before. See
-    /// [`LastHandover::is_backing_off`].
-    pub(crate) is_backing_off: bool,
+    pub in_maintenance: bool,
+    /// This site has handed the ticket over recently: see [`LastHandover`].
+    pub is_backing_off: bool,
     /// True if this site itself, and not an operator, asked for the handover that is under way.
     /// Only such a handover may be completed by a forced revoke.
-    pub(crate) is_requested_by_this_site: bool,
-    pub(crate) regrant_condition: RegrantCondition,
+    pub is_requested_by_this_site: bool,
+    pub regrant_condition: RegrantCondition,
     /// The end of the lease is certain to stop the service, because each resource is contained or
     /// the guard resets the machine.
-    pub(crate) stops_on_lease_expiry: bool,
+    pub stops_on_lease_expiry: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HandoverDecision {
+pub enum HandoverDecision {
     Stay,
     Move(MemberName),
     /// Completes the handover to the named site without a confirmed stop, by letting the lease
@@ -73,48 +84,49 @@ pub(crate) enum HandoverDecision {
     ForcedRevoke(MemberName),
 }
 
-pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
+pub fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
     let best = inputs.candidates.iter().min_by_key(|(_, fitness)| *fitness);
     let Some((site, fitness)) = best.filter(|_| !inputs.in_maintenance) else {
         return HandoverDecision::Stay;
     };
-    let may_force = inputs.is_requested_by_this_site
-        && inputs.may_move_automatically
+    let may_force = inputs.may_move_automatically
         && inputs.regrant_condition == RegrantCondition::Lapse
         && inputs.stops_on_lease_expiry;
-    match (inputs.cause, fitness) {
-        (HandoverCause::StopFailed, SiteFitness::Fit) if may_force => {
-            HandoverDecision::ForcedRevoke(site.clone())
+    let (is_fit, has_waited) = (*fitness == SiteFitness::Fit, !inputs.is_backing_off);
+    let moves = match inputs.cause {
+        _ if *fitness == SiteFitness::Unfit => false,
+        HandoverCause::StopFailed if is_fit && may_force && inputs.is_requested_by_this_site => {
+            return HandoverDecision::ForcedRevoke(site.clone());
         }
-        // A service that is merely unreachable does not move to a site where it has failed before.
-        // It still runs here, and will answer as soon as the network is repaired. The same goes for
-        // a stalled disk.
-        (HandoverCause::Unreachable | HandoverCause::DiskStalled, SiteFitness::FailedBefore)
-        | (HandoverCause::StopFailed, _)
-        | (_, SiteFitness::Unfit) => HandoverDecision::Stay,
-        (HandoverCause::DiskStalled | HandoverCause::StoreStuck, _)
-        | (_, SiteFitness::FailedBefore)
-            if inputs.is_backing_off =>
-        {
-            HandoverDecision::Stay
-        }
-        _ => HandoverDecision::Move(site.clone()),
-    }
+        HandoverCause::StopFailed => false,
+        HandoverCause::StartFailed | HandoverCause::CrashLoop => is_fit || has_waited,
+        HandoverCause::StoreStuck | HandoverCause::NoUsableNode => has_waited,
+        // A lost node cannot confirm its stop. A move that cannot be forced would never end.
+        HandoverCause::NodeLost => is_fit && has_waited && may_force,
+        // The service still runs here, and answers as soon as the fault ends. So it does not move
+        // to a site where it has failed before.
+        HandoverCause::Unreachable
+        | HandoverCause::ProbeFailed
+        | HandoverCause::RemoteProbesFailed
+        | HandoverCause::HandlerFailed
+        | HandoverCause::DiskStalled => is_fit && has_waited,
+    };
+    if moves { HandoverDecision::Move(site.clone()) } else { HandoverDecision::Stay }
 }
 
 /// The last handover of a ticket that this site has asked for, and the backoff that keeps a failing
 /// service from bouncing between sites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LastHandover {
+pub struct LastHandover {
     /// The term that the handover ends. `None` if the handover was cancelled.
-    pub(crate) ending_term: Option<Term>,
-    backoff_started_at: Instant,
+    pub ending_term: Option<Term>,
+    backoff_started_at: HolderTime,
     backoff: Duration,
 }
 
 impl LastHandover {
     /// Doubles the backoff if `previous` is recent, because that handover has not helped.
-    pub(crate) fn new(previous: Option<Self>, term: Term, now: Instant) -> Self {
+    pub fn new(previous: Option<Self>, term: Term, now: HolderTime) -> Self {
         let recent = previous
             .filter(|previous| now < previous.backoff_started_at + HANDOVER_BACKOFF_RESET_AFTER);
         let backoff = recent.map_or(INITIAL_HANDOVER_BACKOFF, |previous| previous.backoff * 2);
@@ -127,21 +139,24 @@ impl LastHandover {
 
     /// Restarts the backoff when the ticket returns to this site. Otherwise the backoff would
     /// elapse while the other site held the ticket, and this site would pass it on again at once.
-    pub(crate) fn restart_backoff(&mut self, now: Instant) {
+    pub fn restart_backoff(&mut self, now: HolderTime) {
         if now < self.backoff_started_at + HANDOVER_BACKOFF_RESET_AFTER {
             self.backoff_started_at = now;
         }
     }
 
-    /// While true, the ticket does not move to a site where the service has failed before.
-    pub(crate) fn is_backing_off(&self, now: Instant) -> bool {
-        now < self.backoff_started_at + self.backoff
+    /// Until the backoff has run out, only a failed start or a crash loop moves the ticket, and
+    /// only to a fit site.
+    pub fn remaining_backoff(&self, now: HolderTime) -> Duration {
+        (self.backoff_started_at + self.backoff).since(now)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::HandoverCause::{CrashLoop, DiskStalled, StartFailed, StopFailed, Unreachable};
+    use super::HandoverCause::{
+        CrashLoop, DiskStalled, NoUsableNode, NodeLost, StartFailed, StopFailed, Unreachable,
+    };
     use super::HandoverDecision::{ForcedRevoke, Move, Stay};
     use super::SiteFitness::{FailedBefore, Fit, Unfit};
     use super::*;
@@ -179,6 +194,9 @@ mod tests {
             (StartFailed, &[FailedBefore], false, Move(site_name(0))),
             (Unreachable, &[Fit], false, Move(site_name(0))),
             (Unreachable, &[FailedBefore], false, Stay),
+            (Unreachable, &[Fit], true, Stay),
+            (NoUsableNode, &[FailedBefore], false, Move(site_name(0))),
+            (NodeLost, &[Fit], false, Move(site_name(0))),
             (DiskStalled, &[Unfit, Fit], false, Move(site_name(1))),
             (DiskStalled, &[FailedBefore, Unfit], false, Stay),
             (DiskStalled, &[Fit], true, Stay),
@@ -194,15 +212,21 @@ mod tests {
 
     #[test]
     fn forced_revoke_requires_all_conditions() {
-        let base = || handover_inputs(StopFailed, &[Fit]);
-        for inputs in [
-            HandoverInputs { is_requested_by_this_site: false, ..base() },
-            HandoverInputs { may_move_automatically: false, ..base() },
-            HandoverInputs { regrant_condition: RegrantCondition::Fenced, ..base() },
-            HandoverInputs { regrant_condition: RegrantCondition::Operator, ..base() },
-            HandoverInputs { stops_on_lease_expiry: false, ..base() },
-        ] {
-            assert_eq!(decide_handover(&inputs), Stay, "{inputs:?}");
+        let operators_move = HandoverInputs {
+            is_requested_by_this_site: false,
+            ..handover_inputs(StopFailed, &[Fit])
+        };
+        assert_eq!(decide_handover(&operators_move), Stay);
+        for cause in [StopFailed, NodeLost] {
+            let base = || handover_inputs(cause, &[Fit]);
+            for inputs in [
+                HandoverInputs { may_move_automatically: false, ..base() },
+                HandoverInputs { regrant_condition: RegrantCondition::Fenced, ..base() },
+                HandoverInputs { regrant_condition: RegrantCondition::Operator, ..base() },
+                HandoverInputs { stops_on_lease_expiry: false, ..base() },
+            ] {
+                assert_eq!(decide_handover(&inputs), Stay, "{inputs:?}");
+            }
         }
     }
 
@@ -211,21 +235,20 @@ mod tests {
         for (absence, expected) in
             [(INITIAL_HANDOVER_BACKOFF, true), (HANDOVER_BACKOFF_RESET_AFTER, false)]
         {
-            let now = Instant::now();
+            let now = HolderTime::default();
             let mut record = LastHandover::new(None, Term(1), now);
             record.restart_backoff(now + absence);
-            assert_eq!(record.is_backing_off(now + absence), expected);
+            assert_eq!(!record.remaining_backoff(now + absence).is_zero(), expected);
         }
     }
 
     #[test]
     fn backoff_doubles_and_resets_after_stable_period() {
-        let (mut now, mut last) = (Instant::now(), None);
+        let (mut now, mut last) = (HolderTime::default(), None);
         for seconds in [20, 40, 80, 160, 320, 600, 600] {
             let record = *last.insert(LastHandover::new(last, Term(1), now));
-            assert!(record.is_backing_off(now + Duration::from_secs(seconds - 1)));
-            now += Duration::from_secs(seconds);
-            assert!(!record.is_backing_off(now));
+            assert_eq!(record.remaining_backoff(now), Duration::from_secs(seconds));
+            now = now + Duration::from_secs(seconds);
         }
         let later = LastHandover::new(last, Term(1), now + HANDOVER_BACKOFF_RESET_AFTER);
         assert_eq!(later.backoff, INITIAL_HANDOVER_BACKOFF);

@@ -66,12 +66,12 @@ fn bird_and_frr_announce_inside_a_vrf() {
         .with_file("/etc/passwd", "root:x:0:0::/:/bin/sh\nfrr:x:99:99::/:/bin/false\n")
         .with_file("/etc/group", "root:x:0:\nfrr:x:99:\nfrrvty:x:98:frr\n");
     let builder = GuestBuilder::new("site", image).memory_mib(512).kernel_arg("ipv6.disable=0");
-    let guest = builder.boot().unwrap();
-    guest.run("mkdir -p /usr/lib/frr /var/tmp && chmod 1777 /tmp /var/tmp").unwrap();
-    for path in PROGRAMS {
-        guest.run(&format!("ln -sf /usr/local/bin/$(basename {path}) {path}")).unwrap();
-    }
     for daemon in ["bird", "bgpd", "ospfd"] {
+        let guest = builder.boot().unwrap();
+        guest.run("mkdir -p /usr/lib/frr /var/tmp && chmod 1777 /tmp /var/tmp").unwrap();
+        for path in PROGRAMS {
+            guest.run(&format!("ln -sf /usr/local/bin/$(basename {path}) {path}")).unwrap();
+        }
         let test = "/usr/local/bin/tests-* --exact daemons::guest::vrf_subprocess_main";
         let script = format!("sh -c '{DAEMON_ENV_VAR}={daemon} {test}; echo {daemon} ended: $?'");
         guest.spawn_in_background(&script).unwrap();

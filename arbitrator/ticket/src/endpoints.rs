@@ -3,7 +3,7 @@
 //! Each site has its own file, so no site knows the endpoints of the others. The sites therefore
 //! publish them, and status compares the reports. A takeover does not read them.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 

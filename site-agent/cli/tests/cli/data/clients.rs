@@ -55,10 +55,6 @@ fn libpq_and_pgbouncer_follow_a_move_and_a_power_loss() {
         fs::write(scenario.cluster.config_path(site), file + &dns).unwrap();
         scenario.run_tierce_checked(site, "config reload");
     }
-    // Restart the service, because the newly configured DNS record is written only at a start.
-    scenario.run_tierce_checked(PARIS, "tickets revoke db");
-    scenario.run_tierce_checked(PARIS, "tickets grant db --to paris");
-    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
     let wait_for_client_writes = |scenario: &ReplicationScenario, site: usize| {
         let lines = |client: &str| fs::read_to_string(dir.join(client)).unwrap_or_default();

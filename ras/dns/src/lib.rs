@@ -55,7 +55,7 @@ pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use hosted_zone::{AccessKey, Credentials, HostedZone};
 pub use key::TsigKey;
-pub use preflight::{CheckResult, Severity, preflight, preflight_with_newest_term};
+pub use preflight::{CheckResult, Severity, preflight, preflight_with_term_check};
 pub use probe::{QueryResponse, query, query_recursive};
 pub use propagation::{
     PropagationResult, ServedRecords, format_client_delay, query_served_records, verify_propagation,

@@ -96,14 +96,16 @@ impl CheckResult {
 /// Checks that a failover could update the DNS name in `settings`, without changing any record. As
 /// far as possible, one failed check does not hide the results of the others.
 pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResult> {
-    preflight_with_newest_term(settings, None, deadline).await
+    preflight_with_term_check(settings, &|_| false, deadline).await
 }
 
-/// Like [`preflight`], but also fails if the fence record's term is above `newest_term`, the
-/// highest term that this cluster can have granted so far.
-pub async fn preflight_with_newest_term(
+/// Returns true for a term that this cluster cannot have granted so far.
+pub type IsForeignTerm<'a> = &'a (dyn Fn(DnsTerm) -> bool + Sync);
+
+/// Like [`preflight`], but also fails if the fence record has a term of another cluster.
+pub async fn preflight_with_term_check(
     settings: &Settings,
-    newest_term: Option<DnsTerm>,
+    is_foreign: IsForeignTerm<'_>,
     deadline: Instant,
 ) -> Vec<CheckResult> {
     let names = match settings.validated_names() {
@@ -113,10 +115,10 @@ pub async fn preflight_with_newest_term(
     let mut results = Vec::new();
     let checked = match &settings.primary {
         Primary::Server(server) => {
-            check_name_server(server, settings, &names, newest_term, deadline, &mut results).await
+            check_name_server(server, settings, &names, is_foreign, deadline, &mut results).await
         }
         Primary::Route53(zone) => {
-            check_hosted_zone(zone, settings, &names, newest_term, deadline, &mut results).await
+            check_hosted_zone(zone, settings, &names, is_foreign, deadline, &mut results).await
         }
     };
     let served = match checked {
@@ -136,7 +138,7 @@ async fn check_name_server(
     primary: &NameServer,
     settings: &Settings,
     names: &ValidatedNames,
-    newest_term: Option<DnsTerm>,
+    is_foreign: IsForeignTerm<'_>,
     deadline: Instant,
     results: &mut Vec<CheckResult>,
 ) -> Result<ServedRecords, CheckResult> {
@@ -176,7 +178,7 @@ async fn check_name_server(
     if write.is_ok() {
         require_no_cname(&mut stream, names, deadline).await.map_err(error("owner"))?;
     }
-    results.push(check_name_ownership(names, &served, newest_term));
+    results.push(check_name_ownership(names, &served, is_foreign));
     results.push(write.map_or_else(error("write"), |_| {
         CheckResult::ok("write", "an update that changes nothing was accepted")
     }));
@@ -190,7 +192,7 @@ async fn check_hosted_zone(
     zone: &HostedZone,
     settings: &Settings,
     names: &ValidatedNames,
-    newest_term: Option<DnsTerm>,
+    is_foreign: IsForeignTerm<'_>,
     deadline: Instant,
     results: &mut Vec<CheckResult>,
 ) -> Result<ServedRecords, CheckResult> {
@@ -226,7 +228,7 @@ async fn check_hosted_zone(
     };
     results.push(CheckResult::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
     let served = updater.read_records(names, deadline).await.map_err(|e| failed("owner", e))?;
-    results.push(check_name_ownership(names, &served, newest_term));
+    results.push(check_name_ownership(names, &served, is_foreign));
     results.push(match updater.send_stale_test_update(settings, names, deadline).await {
         Ok(CompareAndSwapOutcome::RaceLost) => {
             CheckResult::ok("write", "the key may write, and a stale update fails")
@@ -306,10 +308,10 @@ fn format_clock_skew(skew_secs: i64) -> String {
 fn check_name_ownership(
     names: &ValidatedNames,
     served: &ServedRecords,
-    newest_term: Option<DnsTerm>,
+    is_foreign: IsForeignTerm<'_>,
 ) -> CheckResult {
     match &served.fence {
-        Some(fence) if newest_term.is_some_and(|newest| fence.term > newest) => {
+        Some(fence) if is_foreign(fence.term) => {
             let record = names.fence_record_name.to_string();
             let error = DnsError::ForeignFence { record, term: fence.term };
             CheckResult::from_error("owner", Severity::Error, &error)

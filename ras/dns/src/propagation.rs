@@ -200,8 +200,10 @@ impl ServedRecords {
             && self.ttl <= Some(settings.ttl)
     }
 
+    /// Also ignores the nonce, because each primary gets its own update.
     pub fn eq_ignoring_ttl(&self, other: &Self) -> bool {
-        self.fence == other.fence && self.addresses == other.addresses
+        let writer = |served: &Self| served.fence.clone().map(|fence| (fence.term, fence.site));
+        writer(self) == writer(other) && self.addresses == other.addresses
     }
 }
 

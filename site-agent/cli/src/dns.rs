@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
     CheckResult, DnsEndpoint, DnsError, DnsTerm, ServedRecords, Settings, Severity,
-    format_client_delay, preflight_with_newest_term, query_primary, query_served_records,
+    format_client_delay, preflight_with_term_check, query_primary, query_served_records,
 };
 use tierce_remedy::{Diagnose, Tierce, remedy};
+use tierce_ticket::ids::Term;
 use tokio::time::Instant;
 
 use crate::CliContext;
@@ -96,22 +97,23 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
     let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_DNS_TIMEOUT);
     if matches!(command, DnsCommand::Test(_)) {
         let names: Vec<_> = names.into_iter().flat_map(TicketDnsName::split_by_primary).collect();
-        let newest_term = config.and_then(|config| query_newest_term(ctx, &config));
+        let applied = config.and_then(|config| query_applied_index(ctx, &config));
+        let is_foreign = |term: DnsTerm| applied.is_some_and(|at| Term(term.0).index().0 > at);
         return run_preflight_checks(ctx, &names, |settings| {
             let deadline = Instant::now() + timeout;
-            runtime.block_on(preflight_with_newest_term(settings, newest_term, deadline))
+            runtime.block_on(preflight_with_term_check(settings, &is_foreign, deadline))
         });
     }
     let responses = names.iter().map(|n| runtime.block_on(query_authoritative_servers(n, timeout)));
     print_records(ctx, &names, &responses.collect::<Vec<_>>())
 }
 
-/// Returns the ledger's index, which no term of this cluster exceeds. `None` unless the agent of
+/// Returns the ledger's index, which no grant of this cluster exceeds. `None` unless the agent of
 /// `config` runs and has a majority.
-fn query_newest_term(ctx: &CliContext, config: &Config) -> Option<DnsTerm> {
+fn query_applied_index(ctx: &CliContext, config: &Config) -> Option<u64> {
     let socket = ctx.globals.socket.clone().unwrap_or_else(|| config.control_socket());
     let status = daemon_client(ctx).with_socket(socket).fetch_status(false).ok()?;
-    (status.quorate && status.tenant == config.tenant).then_some(DnsTerm(status.applied_index))
+    (status.quorate && status.tenant == config.tenant).then_some(status.applied_index)
 }
 
 impl DnsNameSelection {
@@ -304,7 +306,8 @@ fn print_records(
         for name in names {
             let bound =
                 format_client_delay(name.settings.ttl, name.settings.primary.propagation_delay());
-            let _ = write!(text, "\n{}: clients follow a switch within {bound}", name.ticket);
+            let _ =
+                write!(text, "\n{}: clients follow a switch within {bound}", name.settings.name);
         }
         ctx.out.print_line(&text)?;
     }
@@ -409,7 +412,10 @@ mod tests {
                 ttl: None,
                 cname: cname.map(|name| name.parse().unwrap()),
             };
-            let state = describe_sync_with_primary(&settings, &Ok(served.clone()), Some(&served));
+            // Independent primaries differ in the nonce.
+            let mut primary = served.clone();
+            primary.fence.as_mut().unwrap().nonce.0[0] = 1;
+            let state = describe_sync_with_primary(&settings, &Ok(served), Some(&primary));
             assert_eq!(state.0, expected);
         }
     }

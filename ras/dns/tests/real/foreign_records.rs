@@ -1,7 +1,7 @@
 //! Tests zones with records that Tierce has not written: CNAMEs, wildcards and old fence records.
 
 use tierce_dns::{
-    DnsTerm, PreparedUpdate, Severity, preflight, preflight_with_newest_term, query_primary,
+    DnsTerm, PreparedUpdate, Severity, preflight, preflight_with_term_check, query_primary,
 };
 
 use super::servers::{NameServerProcess, ServerKind, ServerOptions};
@@ -61,8 +61,8 @@ async fn fence_of_an_earlier_cluster_fails_the_test_and_is_named() {
     let Some(server) = NameServerProcess::start(ServerKind::Bind).await else { return };
     server.signed_update(0, 500).apply(test_deadline()).await.unwrap();
     for (newest_term, is_foreign) in [(499, true), (500, false)] {
-        let (settings, newest_term) = (server.site_settings(1), Some(DnsTerm(newest_term)));
-        let findings = preflight_with_newest_term(&settings, newest_term, test_deadline()).await;
+        let (settings, is_newer) = (server.site_settings(1), |term| term > DnsTerm(newest_term));
+        let findings = preflight_with_term_check(&settings, &is_newer, test_deadline()).await;
         let error = findings.iter().find(|finding| finding.severity == Severity::Error);
         let names_record = error.map(|error| error.remedy.ends_with("_ticket.www.demo.test."));
         assert_eq!(names_record, is_foreign.then_some(true), "{findings:#?}");

@@ -251,10 +251,12 @@ pub struct DnsStatus {
 }
 
 impl DnsStatus {
-    /// Returns a fault if a fence record's term is above `applied_index`. A term is an index of the
-    /// ledger, so such a record stems from another cluster, and would refuse the next grant's term.
+    /// Returns a fault if a fence record names a grant beyond the ledger's `applied_index`. Such a
+    /// record stems from another cluster, and would refuse the next grant's term. The generation
+    /// needs no comparison, because each new one raises the index.
     pub(crate) fn foreign_fence_fault(&self, applied_index: u64) -> Option<Fault> {
-        let (term, record) = self.newest_fence.clone().filter(|(t, _)| t.0 > applied_index)?;
+        let is_foreign = |(term, _): &(DnsTerm, String)| Term(term.0).index().0 > applied_index;
+        let (term, record) = self.newest_fence.clone().filter(is_foreign)?;
         let diagnosis = DnsError::ForeignFence { record, term }.diagnose();
         Some(with_remedy(Fault::standby_unfit(diagnosis.cause), diagnosis.remedy?))
     }
@@ -357,7 +359,8 @@ impl TicketNames {
         let secondaries = self.names.iter().filter_map(|state| {
             let (server, name) = (state.stale_secondary?, &state.spec.dns.name);
             let text = format!("the name server {server} lacks the current records of {name}");
-            let remedy = remedy!("repair its zone transfer; see: {}", Tierce::Dns);
+            let remedy =
+                remedy!("repair its zone transfer; see: {}", Tierce::DnsShow(&self.ticket));
             Some((Impact::Harmless, text, remedy))
         });
         errors.chain(secondaries).min_by_key(|(impact, ..)| *impact)

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tierce_api::finding::Cause;
 use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, FenceRecord, Nonce, ServedRecords};
-use tierce_ticket::ids::Term;
+use tierce_ticket::ids::{Generation, LogIndex, Term};
 use tierce_ticket::time::HolderTime;
 
-use super::state::{CheckKind, CheckOutcome, NameSpec, NameWriter, Role, TicketNames};
+use super::state::{CheckKind, CheckOutcome, DnsStatus, NameSpec, NameWriter, Role, TicketNames};
 
 const OWN_ADDRESS: &str = "192.0.2.1";
 const OTHER_ADDRESS: &str = "192.0.2.2";
@@ -166,6 +166,11 @@ fn fence_above_the_ledger_makes_a_standby_unfit() {
     let status = fixture.names.status();
     assert!(status.foreign_fence_fault(6).unwrap().remedy.unwrap().ends_with("_ticket.w.t"));
     assert_eq!(status.foreign_fence_fault(7), None);
+
+    let forced = DnsTerm(Term::new(Generation(1), LogIndex(1 << 24)).0);
+    let status = DnsStatus { newest_fence: Some((forced, String::new())), ..status };
+    assert_eq!(status.foreign_fence_fault(1 << 24), None, "this cluster has forced a grant");
+    assert!(status.foreign_fence_fault(7).is_some());
 }
 
 #[test]

@@ -95,7 +95,8 @@ fn parse_config_tables(source: &str) -> BTreeMap<String, ConfigTable> {
             has_default |= attribute.contains("default");
             name = attribute
                 .split_once("rename = \"")
-                .map(|(_, rest)| rest.split('"').next().unwrap_or_default().to_owned());
+                .map(|(_, rest)| rest.split('"').next().unwrap_or_default().to_owned())
+                .or(name);
         } else if let Some(struct_name) =
             line.strip_prefix("pub struct ").and_then(|l| l.strip_suffix(" {"))
         {

@@ -267,6 +267,10 @@ pub struct TicketView {
     /// Empty if the ticket does not move by itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub handover_bounds_ms: BTreeMap<String, u64>,
+    /// The longest time for which routers keep the route of a lost holder. Clients wait that long
+    /// if a router does not compare the sites' metrics. `None` unless the agent announces a route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route_expiry_ms: Option<u64>,
     /// The ticket's probes at the responding member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<ProbeView>,

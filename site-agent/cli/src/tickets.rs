@@ -514,6 +514,9 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
         let text = format!("if the holder cannot serve, it begins within {}", bounds.join(", "));
         write_field("handover", &text);
     }
+    if let Some(expiry) = t.route_expiry_ms.map(format_millis) {
+        write_field("route", &format!("routers may keep that of a lost holder for {expiry}"));
+    }
     for probe in &t.probes {
         write_field("probe", &format!("{}: {}", probe.url, probe.state));
     }

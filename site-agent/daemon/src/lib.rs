@@ -49,6 +49,7 @@ mod history;
 pub mod limits;
 mod metrics;
 mod outage_timing;
+mod path_mtu;
 mod processes;
 pub mod report;
 pub mod routes;

@@ -60,14 +60,12 @@ pub(crate) fn handover_bounds(
         add("interface", HOUSEKEEPING_INTERVAL + delay);
     }
     for route in ticket.routes() {
-        let (cause, timer, default) = match route {
-            RouteConfig::Bgp(bgp) => ("bgp", bgp.hold_time, DEFAULT_BGP_HOLD_TIME),
-            RouteConfig::Ospf(ospf) => {
-                ("ospf", ospf.dead_interval, tierce_ospf::limits::DEFAULT_DEAD_INTERVAL)
-            }
-            RouteConfig::Router(_) => ("daemon-report", None, Duration::ZERO),
+        let cause = match route {
+            RouteConfig::Bgp(_) => "bgp",
+            RouteConfig::Ospf(_) => "ospf",
+            RouteConfig::Router(_) => "daemon-report",
         };
-        add(cause, timer.map_or(default, Duration::from) + delay);
+        add(cause, session_timeout(&route).unwrap_or_default() + delay);
     }
     for probe in &ticket.probes {
         let time = probe_timing(ticket, probe).max_detection_time() + delay;
@@ -85,4 +83,20 @@ pub(crate) fn handover_bounds(
         add("node-report", HOUSEKEEPING_INTERVAL + delay);
     }
     bounds
+}
+
+/// The longest time for which routers keep a route of a site that has fallen silent. `None` unless
+/// the agent itself announces a route.
+pub(crate) fn route_expiry(ticket: &TicketConfig) -> Option<Duration> {
+    ticket.routes().iter().filter_map(session_timeout).max()
+}
+
+/// Returns `None` for a routing daemon, whose timers are not in our configuration.
+fn session_timeout(route: &RouteConfig) -> Option<Duration> {
+    let (timer, default) = match route {
+        RouteConfig::Bgp(bgp) => (bgp.hold_time, DEFAULT_BGP_HOLD_TIME),
+        RouteConfig::Ospf(ospf) => (ospf.dead_interval, tierce_ospf::limits::DEFAULT_DEAD_INTERVAL),
+        RouteConfig::Router(_) => return None,
+    };
+    Some(timer.map_or(default, Duration::from))
 }

@@ -37,7 +37,6 @@ mod health_publisher;
 mod known_sites;
 mod ledger_events;
 mod outages;
-pub(crate) mod path_mtu;
 mod probes;
 mod report_listener;
 mod runner_bridge;

@@ -305,7 +305,7 @@ pub(super) async fn start_agent(
     tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
     tokio::spawn(crate::heap::trim_after_growth());
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
-    tokio::spawn(super::path_mtu::monitor_path_mtus(shared.clone()));
+    tokio::spawn(crate::path_mtu::monitor_path_mtus(shared.clone()));
     let weak_shared = Arc::downgrade(&shared);
     shared.host.link().serve_reports(Arc::new(move |_| {
         weak_shared

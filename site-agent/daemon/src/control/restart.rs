@@ -20,9 +20,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::path_mtu::find_peers_with_small_mtu;
 use crate::control::response::{RequestError, error_view, exit_code};
 use crate::format::saturating_millis;
+use crate::path_mtu::find_peers_with_small_mtu;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::AgentContext;
 

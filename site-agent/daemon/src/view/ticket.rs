@@ -22,6 +22,7 @@ use tierce_ticket::report::TicketRecord;
 use super::AgentSnapshot;
 use crate::endpoint_report::unsafe_standby_route_finding;
 use crate::format::{format_duration, format_utc, saturating_millis};
+use crate::outage_timing::route_expiry;
 use crate::runner::{LocalTicketStatus, RunPhase};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,6 +89,7 @@ impl AgentSnapshot {
             warning: status.and_then(|r| r.protection_assessment.most_severe_warning()),
             blip_budget_ms: saturating_millis(blip_budget),
             handover_bounds_ms: self.handover_bounds_ms(ticket, config),
+            route_expiry_ms: config.and_then(route_expiry).map(saturating_millis),
             probes: config.map(|config| self.probe_views(config)).unwrap_or_default(),
             headroom: ticket
                 .holder()

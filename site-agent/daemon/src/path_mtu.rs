@@ -11,7 +11,7 @@ use crate::shared::AgentContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn monitor_path_mtus(shared: Arc<AgentContext>) {
+pub(crate) async fn monitor_path_mtus(shared: Arc<AgentContext>) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let peers = find_peers_with_small_mtu(&shared).await;

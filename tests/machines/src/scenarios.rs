@@ -47,6 +47,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         ],
     ),
     ("patroni-nodes", &["docs/patroni-nodes.md"]),
+    ("routed", &["tests/machines/pages/routed-before.md", "docs/tutorial-routed.md"]),
     (
         "sbd",
         &[

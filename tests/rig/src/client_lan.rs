@@ -79,7 +79,7 @@ impl ClientLan {
             lan.client.run_ip(&["link", "set", name, "master", SERVICE_INTERFACE])?;
             lan.connect(site)?;
             if service == ServiceKind::AddressOnly {
-                let start = || UdpResponder::start(SERVICE_ADDRESS, name);
+                let start = || UdpResponder::start(SERVICE_ADDRESS.into(), name);
                 let responder = lan.sites[site].run_inside(start)?;
                 lan.responders.push(responder.map_err(RigError::io("starting a server"))?);
             }
@@ -104,6 +104,6 @@ impl ClientLan {
     }
 
     pub fn start_probe(&self, interval: Duration) -> Result<ServiceProbe> {
-        ServiceProbe::start_udp(&self.client, SERVICE_ADDRESS, interval)
+        ServiceProbe::start_udp(&self.client, SERVICE_ADDRESS.into(), interval)
     }
 }

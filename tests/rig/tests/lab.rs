@@ -131,3 +131,88 @@ fn drill_passes_and_reports_timing_of_each_layer() {
         after("first page over HTTP");
     }
 }
+
+/// Covers the polling of the agents and the routers' own work, on a busy machine.
+const ALLOWANCE_MS: u64 = 3_000;
+
+fn query_json(lab: &Lab, site: &str, args: &[&str]) -> serde_json::Value {
+    let mut tierce = Command::new(ensure_cli_built());
+    tierce.args(args).args(["-o", "json"]);
+    let output = lab.machine(site).unwrap().run(tierce).unwrap();
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+fn wait_until_status_is_ok(lab: &Lab) {
+    let tierce = ensure_cli_built();
+    let check = |site: &str| {
+        let mut status = Command::new(&tierce);
+        status.args(["status", "--check"]);
+        lab.machine(site).unwrap().run(status).map(drop)
+    };
+    tierce_tests::wait::Wait::new("status ok", Duration::from_mins(1))
+        .with_interval(Duration::from_millis(500))
+        .until(|| check("paris").and_then(|()| check("rome")));
+}
+
+fn assert_reply_within(lab: &Lab, site: &str, from: MonoTime, bound_ms: u64) {
+    let limit = Duration::from_millis(bound_ms + ALLOWANCE_MS);
+    let reply = lab.udp_probe().unwrap().wait_for_reply_from(site, from, limit);
+    let reply = reply.unwrap_or_else(|| {
+        panic!(
+            "no reply from {site} within {bound_ms} ms: {:#}",
+            query_json(lab, site, &["status"])
+        )
+    });
+    eprintln!("{site} answers after {:.0} of {bound_ms} ms", reply.received_at.ms_since(from));
+}
+
+/// `uplinks` are the links of paris. Clients must survive the loss of all but the last one.
+fn assert_lost_uplink_and_lost_site_are_answered_in_time(topology: &str, uplinks: &[&str]) {
+    if !has_prerequisites() {
+        return;
+    }
+    let mut lab = Lab::build(&Topology::built_in_named(topology).unwrap(), &mut |_| {}).unwrap();
+    let started_at = MonoTime::now();
+    wait_until_status_is_ok(&lab);
+    let status = query_json(&lab, "paris", &["status"]);
+    let number = |value: &serde_json::Value| value.as_u64().unwrap_or_else(|| panic!("{status:#}"));
+    let ticket = &status["tickets"][0];
+    let route_expiry_ms = number(&ticket["route_expiry_ms"]);
+
+    let (last_uplink, other_uplinks) = uplinks.split_last().unwrap();
+    for uplink in other_uplinks {
+        apply_fault(&mut lab, FaultKind::Cut, uplink);
+        assert_reply_within(&lab, "paris", MonoTime::now(), route_expiry_ms);
+    }
+    apply_fault(&mut lab, FaultKind::Cut, last_uplink);
+    assert_reply_within(
+        &lab,
+        "rome",
+        MonoTime::now(),
+        number(&ticket["handover_bounds_ms"]["bgp"]),
+    );
+
+    apply_fault(&mut lab, FaultKind::Heal, "paris");
+    wait_until_status_is_ok(&lab);
+    apply_fault(&mut lab, FaultKind::PowerOff, "rome");
+    let bound_ms = number(&status["worst_takeover_ms"]).max(route_expiry_ms);
+    assert_reply_within(&lab, "paris", MonoTime::now(), bound_ms);
+    let moves = find_handovers(&lab.udp_probe().unwrap().replies_since(started_at));
+    assert!(moves.iter().all(|m| m.overlapping_reply_count == 0), "{moves:?}");
+}
+
+#[test]
+fn sites_with_an_as_each_answer_lost_uplink_and_lost_site() {
+    assert_lost_uplink_and_lost_site_are_answered_in_time("as-per-site", &["paris:eth1"]);
+}
+
+#[test]
+fn sites_with_two_uplinks_answer_lost_uplinks_and_lost_site() {
+    let uplinks = ["paris:eth1", "paris:eth2"];
+    assert_lost_uplink_and_lost_site_are_answered_in_time("two-uplinks", &uplinks);
+}
+
+#[test]
+fn sites_without_ipv4_answer_lost_uplink_and_lost_site() {
+    assert_lost_uplink_and_lost_site_are_answered_in_time("ipv6-only", &["paris:eth1"]);
+}

@@ -120,8 +120,12 @@ pub enum LabCommand {
     Fault(FaultCommand),
     /// Prints the lab as a graph for Graphviz: tierce lab graph | dot -Tsvg.
     Graph(LabSelector),
-    /// Prints the file of the built-in lab, as a template for your own.
-    Template,
+    /// Prints the file of a built-in lab, as a template for your own.
+    Template {
+        /// two-sites, as-per-site, two-uplinks or ipv6-only.
+        #[arg(default_value = "two-sites")]
+        name: String,
+    },
 }
 
 /// Selects the lab that a command applies to.

@@ -98,8 +98,11 @@ impl Attacker {
         let machine = Machine::new("stranger", &tool, cluster.net().namespace(OUTSIDER_INDEX))?;
         let _ = std::fs::remove_dir_all(&attacker_dir);
         let name = MEMBER_NAMES[1];
-        let forged =
-            ClusterBuilder::new(TENANT, "lan").member(name, MemberKind::SingleMachine, &[]);
+        let forged = ClusterBuilder::new(TENANT, "lan").member(
+            name,
+            MemberKind::SingleMachine,
+            &[] as &[std::net::SocketAddr],
+        );
         forged.placement(DaemonPlacement::Machines, &attacker_dir).issue_identities()?;
         let text = std::fs::read_to_string(cluster.config_path(1)).context("a site's file")?;
         let data = |path: &std::path::Path| format!("data = \"{}\"", path.display());

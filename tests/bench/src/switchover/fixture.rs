@@ -126,7 +126,8 @@ pub(super) struct SwitchoverSample {
     pub(super) elapsed_ms: f64,
     /// From the old site's last response to the new site's first.
     pub(super) outage_ms: f64,
-    /// Responses of the old site after the new site's first.
+    /// Responses of the old site after the new site's first. Without a gate, only responses to
+    /// later requests count.
     pub(super) late_old_site_responses: usize,
 }
 
@@ -184,10 +185,10 @@ impl RoutingFixture {
         if self.config.speaker.is_tierce() {
             let args = SpeakerArgs {
                 socket: self.speaker_socket(site),
-                peer: SocketAddr::new(interface.peer_ip.into(), 179),
+                peer: SocketAddr::new(interface.peer_ip, 179),
                 peer_as: 65_000,
                 local_as: asn,
-                address: interface.address.ip,
+                address: interface.address.addr().to_string().parse()?,
                 service: SERVICE_IP.parse()?,
                 hold: self.config.bgp_hold_time.as_secs(),
                 ospf: self.config.speaker.is_ospf().then(|| interface.name.clone()),
@@ -349,7 +350,10 @@ impl RoutingFixture {
         Ok(SwitchoverSample {
             elapsed_ms: first.received_at.ms_since(from),
             outage_ms: change.as_ref().map_or(0.0, |c| to_ms(c.outage)),
-            late_old_site_responses: change.map_or(0, |c| c.overlapping_reply_count),
+            late_old_site_responses: change.map_or(0, |c| match self.config.gate_lease {
+                Some(_) => c.overlapping_reply_count,
+                None => c.misrouted_request_count,
+            }),
         })
     }
 
@@ -414,7 +418,7 @@ fn render_gobgp_config(interface: &LabInterface, asn: u32, hold: Duration) -> St
          [[neighbors]]\n[neighbors.config]\nneighbor-address = \"{}\"\npeer-as = 65000\n\
          [neighbors.timers.config]\nconnect-retry = 1\nidle-hold-time-after-reset = 1\n\
          hold-time = {}\nkeepalive-interval = {}\n",
-        interface.address.ip,
+        interface.address.addr(),
         interface.peer_ip,
         hold.as_secs(),
         (hold.as_secs() / 3).max(1),

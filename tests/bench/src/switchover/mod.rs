@@ -16,6 +16,7 @@
 //! | `gate` | the process that renews the holder's gate is frozen; the kernel must close the gate |
 //! | `faults` | real agents suffer random faults; an old holder must not answer after a new one |
 //! | `dns` | a record is changed at a BIND primary, by Tierce's fenced update or by nsupdate |
+//! | `sabotage` | random damage must be repaired, answered by a move, or named; only with `--only` |
 //!
 //! To measure another way of announcing routes, add a `SpeakerKind` variant and a row in the
 //! matching scenario.
@@ -23,6 +24,7 @@
 mod dns;
 mod faults;
 mod fixture;
+mod sabotage;
 mod speaker;
 
 use std::time::Duration;
@@ -63,7 +65,7 @@ pub(crate) struct Options {
     /// Number of switchovers of each kind.
     #[arg(long, default_value_t = 20)]
     runs: usize,
-    /// Number of faults in the part `faults`, five seconds each. A release requires 1,000.
+    /// Number of faults in the parts `faults` and `sabotage`. A release requires 1,000 and 300.
     #[arg(long, default_value_t = 20)]
     faults: usize,
     /// Run only these parts.
@@ -97,6 +99,8 @@ enum SwitchoverScenario {
     Faults,
     /// Update an address record on a BIND primary.
     Dns,
+    /// Damage the network at random, about 20 s for each act. Runs only if it is named.
+    Sabotage,
 }
 
 struct SwitchoverBench {
@@ -116,11 +120,12 @@ pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
     let bench = SwitchoverBench { options, seed };
     let (mut table, mut has_failed) = (Table::with_peer("today"), false);
     let is_selected = |part: &&SwitchoverScenario| {
-        bench.options.only.is_empty() || bench.options.only.contains(part)
+        bench.options.only.is_empty() && **part != SwitchoverScenario::Sabotage
+            || bench.options.only.contains(part)
     };
     for part in SwitchoverScenario::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
-        let runs = if *part == SwitchoverScenario::Faults {
+        let runs = if matches!(part, SwitchoverScenario::Faults | SwitchoverScenario::Sabotage) {
             bench.options.faults
         } else {
             bench.options.runs
@@ -179,6 +184,7 @@ impl SwitchoverBench {
             ),
             SwitchoverScenario::Gate => self.bench_gate_expiry(table),
             SwitchoverScenario::Faults => faults::run(self.options.faults, self.seed, table),
+            SwitchoverScenario::Sabotage => sabotage::run(self.options.faults, self.seed, table),
             SwitchoverScenario::Dns => dns::run(self.options.runs, !self.options.no_peer, table),
         }
     }

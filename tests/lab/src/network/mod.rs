@@ -26,8 +26,8 @@ use tierce_output::table::{Cell, Table, Tone};
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_rig::RigError;
 use tierce_rig::lab::{
-    DEFAULT_TOPOLOGY, Fault, FaultKind, LabClient, LabRequest, LabResponse, LabStatus, RefusalKind,
-    run_in_machine,
+    Fault, FaultKind, LabClient, LabRequest, LabResponse, LabStatus, RefusalKind,
+    built_in_topology_text, run_in_machine,
 };
 
 fn split_fault_command(fault: FaultCommand) -> (FaultKind, FaultTarget) {
@@ -48,7 +48,9 @@ pub(crate) fn run(ctx: &CliContext, command: LabCommand) -> Result<Exit, Failure
     match command {
         LabCommand::Up(args) => return up::run(ctx, &args),
         LabCommand::Drill(args) => return drill::run(ctx, &args),
-        LabCommand::Template => ctx.out.print(DEFAULT_TOPOLOGY)?,
+        LabCommand::Template { name } => {
+            ctx.out.print(built_in_topology_text(&name).map_err(failure_from_rig_error)?)?;
+        }
         LabCommand::Down(selector) => {
             send_and_print_confirmation(
                 ctx,

@@ -32,7 +32,7 @@ pub(super) struct BackgroundWriter {
 impl BackgroundWriter {
     pub(super) fn start(lab: &Lab, node: &str) -> Result<Self, RigError> {
         let store_addr = SocketAddr::from((
-            *lab.service_address().ip(),
+            lab.service_address().ip(),
             store_config(lab.service_address().port()).port,
         ));
         let acknowledged = Arc::default();

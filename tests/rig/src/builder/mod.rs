@@ -10,7 +10,7 @@
 mod provision;
 mod render;
 
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 pub use provision::{free_loopback_addresses, write_secret_key};
@@ -61,7 +61,7 @@ pub struct Node {
 struct Member {
     name: String,
     kind: MemberKind,
-    addresses: Vec<SocketAddrV4>,
+    addresses: Vec<SocketAddr>,
 }
 
 #[derive(Clone, Debug)]
@@ -140,9 +140,15 @@ impl ClusterBuilder {
     }
 
     /// Adds a member, or replaces the one of this name. The others reach it at `addresses`.
-    pub fn member(mut self, name: &str, kind: MemberKind, addresses: &[SocketAddrV4]) -> Self {
+    pub fn member(
+        mut self,
+        name: &str,
+        kind: MemberKind,
+        addresses: &[impl Copy + Into<SocketAddr>],
+    ) -> Self {
         self.members.retain(|member| member.name != name);
-        self.members.push(Member { name: name.to_owned(), kind, addresses: addresses.to_vec() });
+        let addresses = addresses.iter().map(|address| (*address).into()).collect();
+        self.members.push(Member { name: name.to_owned(), kind, addresses });
         self
     }
 

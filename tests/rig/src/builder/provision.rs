@@ -81,7 +81,7 @@ impl ClusterBuilder {
         let mut arbitrator = Command::new(programs.path("tierce-arbitrator")?);
         let mut listen = member.addresses[0];
         if self.placement == Some(DaemonPlacement::Machines) {
-            listen.set_ip(Ipv4Addr::UNSPECIFIED);
+            listen.set_ip(crate::net::unspecified_address_like(listen.ip()));
             arbitrator.env("RUNTIME_DIRECTORY", "/run/tierce");
         }
         arbitrator.args(["run", "--listen", &listen.to_string(), "--data"]).arg(member_dir);

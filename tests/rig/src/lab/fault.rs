@@ -109,14 +109,15 @@ impl Lab {
         let peers = self.partitioned_pairs.iter().filter(|pair| pair.contains(&node));
         let peers = peers.map(|pair| pair[usize::from(pair[0] == node)]);
         let ports = peers.flat_map(|other| &self.plan.nodes[other].interfaces);
-        let sources: Vec<String> = ports.map(|port| port.address.ip.to_string()).collect();
-        let mut ruleset = "table ip lab { }\ndelete table ip lab\n".to_owned();
+        let sources: Vec<String> = ports.map(|port| port.address.addr().to_string()).collect();
+        let mut ruleset = "table inet lab { }\ndelete table inet lab\n".to_owned();
+        let family = if self.plan.service.address.is_ipv4() { "ip" } else { "ip6" };
         if !sources.is_empty() {
             let _ = write!(
                 ruleset,
-                "table ip lab {{\n  chain arrives {{\n    type filter hook prerouting priority \
+                "table inet lab {{\n  chain arrives {{\n    type filter hook prerouting priority \
                  -400\n    \
-                 ip saddr {{ {} }} drop\n  }}\n}}\n",
+                 {family} saddr {{ {} }} drop\n  }}\n}}\n",
                 sources.join(", ")
             );
         }
@@ -268,7 +269,8 @@ impl Lab {
         // lose.
         self.namespaces[node].run_ip(&["address", "flush", "dev", "lo", "scope", "global"])?;
         for port in &self.plan.nodes[node].interfaces {
-            self.namespaces[node].run_ip(&["address", "flush", "dev", &port.name])?;
+            self.namespaces[node]
+                .run_ip(&["address", "flush", "dev", &port.name, "scope", "global"])?;
         }
         let flush_rules = "command -v nft >/dev/null || exit 0; nft flush ruleset";
         self.nodes[node].machine.run(super::shell_command(flush_rules))?;

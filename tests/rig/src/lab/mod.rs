@@ -22,7 +22,7 @@ mod topology;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::net::{SocketAddrV4, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -35,12 +35,12 @@ use tierce_tests::wait::poll_until;
 pub use control::{LabClient, LabRequest, LabResponse, LabServer, RefusalKind, list_running_labs};
 pub use enter::run_in_machine;
 pub use fault::{Fault, FaultKind};
-pub use plan::{Ipv4Cidr, LabInterface, NetworkPlan, PlannedNode};
+pub use plan::{LabInterface, NetworkPlan, PlannedNode};
 pub use probe::{Handover, ProbeReply, ServiceProbe, find_handovers};
 pub use status::{HandoverView, LabStatus, LinkView, NodeView, ServiceView};
 pub use topology::{
     DEFAULT_TOPOLOGY, DaemonKind, LabLinkConfig, LabNodeConfig, LabNodeKind, Service, ServiceStore,
-    Topology,
+    Topology, built_in_topology_text,
 };
 
 use crate::clock::MonoTime;
@@ -177,8 +177,8 @@ impl Lab {
         Ok(&self.namespaces[self.node_index(node)?])
     }
 
-    pub fn service_address(&self) -> SocketAddrV4 {
-        SocketAddrV4::new(self.plan.service.address, self.plan.service.port)
+    pub fn service_address(&self) -> SocketAddr {
+        SocketAddr::new(self.plan.service.address, self.plan.service.port)
     }
 
     /// Returns the probe that polls the service for as long as the lab runs. Fails if the topology
@@ -205,7 +205,9 @@ impl Lab {
         let (planned_node, namespace) = (&self.plan.nodes[node], &self.namespaces[node]);
         let mut text = String::new();
         for port in &planned_node.interfaces {
-            let _ = writeln!(text, "address replace {} dev {}", port.address, port.name);
+            // Duplicate address detection would delay each start by seconds.
+            let flags = if port.address.addr().is_ipv6() { " nodad" } else { "" };
+            let _ = writeln!(text, "address replace {} dev {}{flags}", port.address, port.name);
         }
         for (network, hop) in self.plan.static_routes(node) {
             let _ = writeln!(text, "route replace {network} via {hop}");
@@ -214,7 +216,10 @@ impl Lab {
         let context = || RigError::io(format!("configuring the network of {}", planned_node.name));
         std::fs::write(&file, text).map_err(context())?;
         if planned_node.config.kind == LabNodeKind::Router {
-            let forward = || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1");
+            let forward = || match self.plan.service.address {
+                IpAddr::V4(_) => std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"),
+                IpAddr::V6(_) => std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1"),
+            };
             namespace.run_inside(forward)?.map_err(context())?;
         }
         let result = namespace.run_ip(&["-force", "-batch", &file.display().to_string()]);

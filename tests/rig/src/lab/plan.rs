@@ -4,71 +4,28 @@
 //! under test, is learned by BGP or OSPF.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fmt;
-use std::net::Ipv4Addr;
-use std::str::FromStr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
+
+use ipnet::IpNet;
 
 use super::topology::{LabLinkConfig, LabNodeConfig, LabNodeKind, Service, Topology};
 
 /// All routers share this AS number by default. The sites' default AS numbers count up from 65001.
 const DEFAULT_ROUTER_ASN: u32 = 65_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ipv4Cidr {
-    pub ip: Ipv4Addr,
-    pub prefix_len: u8,
-}
-
-impl Ipv4Cidr {
-    #[must_use]
-    pub fn network(self) -> Self {
-        let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix_len)).unwrap_or(0);
-        Self { ip: Ipv4Addr::from_bits(self.ip.to_bits() & mask), prefix_len: self.prefix_len }
-    }
-
-    pub(super) fn is_in_same_network(self, other: Self) -> bool {
-        self.network() == other.network()
-    }
-
-    fn overlaps(self, other: Self) -> bool {
-        let prefix_len = self.prefix_len.min(other.prefix_len);
-        Self { prefix_len, ..self }.network() == Self { prefix_len, ..other }.network()
-    }
-}
-
-impl fmt::Display for Ipv4Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.ip, self.prefix_len)
-    }
-}
-
-impl FromStr for Ipv4Cidr {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse = || {
-            let (ip, prefix_len) = text.split_once('/')?;
-            let (ip, prefix_len) = (ip.parse().ok()?, prefix_len.parse().ok()?);
-            (1..=31).contains(&prefix_len).then_some(Self { ip, prefix_len })
-        };
-        parse().ok_or_else(|| {
-            format!("`{text}` is not an IPv4 address with a prefix length, such as \"10.0.0.1/30\"")
-        })
-    }
-}
-
 #[derive(Clone, Debug)]
 pub struct LabInterface {
     pub name: String,
-    pub address: Ipv4Cidr,
+    pub address: IpNet,
     pub link_index: usize,
     pub peer_node_index: usize,
-    pub peer_ip: Ipv4Addr,
+    pub peer_ip: IpAddr,
 }
 
 #[derive(Clone, Debug)]
 pub struct PlannedNode {
+    index: usize,
     pub name: String,
     pub config: LabNodeConfig,
     pub asn: Option<u32>,
@@ -78,8 +35,16 @@ pub struct PlannedNode {
 
 impl PlannedNode {
     /// The address of the first interface, or loopback if there is none.
-    pub fn primary_ip(&self) -> Ipv4Addr {
-        self.interfaces.first().map_or(Ipv4Addr::LOCALHOST, |p| p.address.ip)
+    pub fn primary_ip(&self) -> IpAddr {
+        self.interfaces.first().map_or(Ipv4Addr::LOCALHOST.into(), |p| p.address.addr())
+    }
+
+    /// Unique in the lab.
+    pub fn router_id(&self) -> Ipv4Addr {
+        match self.primary_ip() {
+            IpAddr::V4(ip) => ip,
+            IpAddr::V6(_) => Ipv4Addr::from_bits(0x0aff_0001 + self.index as u32),
+        }
     }
 }
 
@@ -89,6 +54,7 @@ pub struct NetworkPlan {
     pub name: String,
     pub service: Service,
     pub bgp_hold_time: Duration,
+    pub compares_all_meds: bool,
     /// Sorted by name.
     pub nodes: Vec<PlannedNode>,
     pub links: Vec<LabLinkConfig>,
@@ -97,28 +63,31 @@ pub struct NetworkPlan {
 impl NetworkPlan {
     pub fn from_topology(topology: &Topology) -> Self {
         let mut last_site_asn = DEFAULT_ROUTER_ASN;
-        let plan_node = |(name, node): (&String, &toml::Spanned<LabNodeConfig>)| {
-            let node = node.get_ref().clone();
-            let default_asn = match node.kind {
-                LabNodeKind::Router => Some(DEFAULT_ROUTER_ASN),
-                LabNodeKind::Site => {
-                    last_site_asn += 1;
-                    Some(last_site_asn)
+        let plan_node =
+            |(index, (name, node)): (usize, (&String, &toml::Spanned<LabNodeConfig>))| {
+                let node = node.get_ref().clone();
+                let default_asn = match node.kind {
+                    LabNodeKind::Router if node.bgp => Some(DEFAULT_ROUTER_ASN),
+                    LabNodeKind::Site => {
+                        last_site_asn += 1;
+                        Some(last_site_asn)
+                    }
+                    _ => None,
+                };
+                PlannedNode {
+                    index,
+                    name: name.clone(),
+                    asn: node.asn.or(default_asn),
+                    config: node,
+                    interfaces: Vec::new(),
                 }
-                _ => None,
             };
-            PlannedNode {
-                name: name.clone(),
-                asn: node.asn.or(default_asn),
-                config: node,
-                interfaces: Vec::new(),
-            }
-        };
         let mut plan = Self {
             name: topology.name.clone(),
             service: topology.service.clone(),
             bgp_hold_time: topology.hold_time,
-            nodes: topology.nodes.iter().map(plan_node).collect(),
+            compares_all_meds: topology.always_compare_med,
+            nodes: topology.nodes.iter().enumerate().map(plan_node).collect(),
             links: topology.links.iter().map(|l| l.get_ref().clone()).collect(),
         };
         for index in 0..plan.links.len() {
@@ -131,7 +100,12 @@ impl NetworkPlan {
         let config = &self.links[link];
         let default_address = |side: u8| {
             let network = u8::try_from(link + 1).unwrap_or(u8::MAX);
-            Ipv4Cidr { ip: Ipv4Addr::new(10, 90, network, side + 1), prefix_len: 24 }
+            if self.service.address.is_ipv4() {
+                IpNet::new_assert(Ipv4Addr::new(10, 90, network, side + 1).into(), 24)
+            } else {
+                let (network, host) = (network.into(), u16::from(side) + 1);
+                IpNet::new_assert(Ipv6Addr::new(0xfd90, network, 0, 0, 0, 0, 0, host).into(), 64)
+            }
         };
         let configured_address = |side: usize| config.addresses.as_ref()?[side].parse().ok();
         let addresses = [
@@ -147,7 +121,7 @@ impl NetworkPlan {
                 address: addresses[side],
                 link_index: link,
                 peer_node_index: peer,
-                peer_ip: addresses[1 - side].ip,
+                peer_ip: addresses[1 - side].addr(),
             });
         }
     }
@@ -164,20 +138,21 @@ impl NetworkPlan {
     pub(super) fn find_overlapping_links(&self) -> Option<(usize, usize)> {
         let first_interface =
             |link| self.nodes.iter().flat_map(|p| &p.interfaces).find(|p| p.link_index == link);
-        let networks: Vec<Ipv4Cidr> =
+        let networks: Vec<IpNet> =
             (0..self.links.len()).filter_map(|l| Some(first_interface(l)?.address)).collect();
+        let overlaps = |a: IpNet, b: IpNet| a.contains(&b) || b.contains(&a);
         let pairs = (0..networks.len()).flat_map(|b| (0..b).map(move |a| (a, b)));
-        { pairs }.find(|(a, b)| networks[*a].overlaps(networks[*b]))
+        { pairs }.find(|(a, b)| overlaps(networks[*a], networks[*b]))
     }
 
     /// Returns destination and next hop for each remote subnet. Nodes other than routers also get a
-    /// default route.
-    pub fn static_routes(&self, from: usize) -> Vec<(String, Ipv4Addr)> {
+    /// default route for each uplink, with those that speak BGP first.
+    pub fn static_routes(&self, from: usize) -> Vec<(String, IpAddr)> {
         let start = &self.nodes[from];
-        let mut known: BTreeSet<Ipv4Cidr> =
-            start.interfaces.iter().map(|p| p.address.network()).collect();
+        let mut known: BTreeSet<IpNet> =
+            start.interfaces.iter().map(|p| p.address.trunc()).collect();
         let mut visited = BTreeSet::from([from]);
-        let mut queue: VecDeque<(usize, Ipv4Addr)> =
+        let mut queue: VecDeque<(usize, IpAddr)> =
             start.interfaces.iter().map(|p| (p.peer_node_index, p.peer_ip)).collect();
         let mut routes = Vec::new();
         while let Some((node, hop)) = queue.pop_front() {
@@ -185,18 +160,20 @@ impl NetworkPlan {
                 continue;
             }
             for port in &self.nodes[node].interfaces {
-                if known.insert(port.address.network()) {
-                    routes.push((port.address.network().to_string(), hop));
+                if known.insert(port.address.trunc()) {
+                    routes.push((port.address.trunc().to_string(), hop));
                 }
                 queue.push_back((port.peer_node_index, hop));
             }
         }
-        let leads_to_router =
-            |p: &&LabInterface| self.nodes[p.peer_node_index].config.kind == LabNodeKind::Router;
-        if start.config.kind != LabNodeKind::Router
-            && let Some(router) = start.interfaces.iter().find(leads_to_router)
-        {
-            routes.push(("default".to_owned(), router.peer_ip));
+        if start.config.kind != LabNodeKind::Router {
+            let peer = |port: &LabInterface| &self.nodes[port.peer_node_index];
+            let to_router = |port: &&LabInterface| peer(port).config.kind == LabNodeKind::Router;
+            let mut uplinks: Vec<_> = start.interfaces.iter().filter(to_router).collect();
+            uplinks.sort_by_key(|port| peer(port).asn.is_none());
+            for (metric, port) in (1..).zip(uplinks) {
+                routes.push((format!("default metric {metric}"), port.peer_ip));
+            }
         }
         routes
     }
@@ -233,7 +210,7 @@ endpoints = ["r2:eth2", "s:eth0"]
         };
         assert_eq!(routes_from("r1"), ["10.90.3.0/24 10.0.0.2"]);
         assert_eq!(routes_from("r2"), ["10.90.1.0/24 10.0.0.1"]);
-        let c = ["10.0.0.0/30 10.90.1.2", "10.90.3.0/24 10.90.1.2", "default 10.90.1.2"];
+        let c = ["10.0.0.0/30 10.90.1.2", "10.90.3.0/24 10.90.1.2", "default metric 1 10.90.1.2"];
         assert_eq!(routes_from("c"), c);
         let asns: Vec<_> = plan.nodes.iter().map(|p| p.asn).collect();
         assert_eq!(asns, [None, Some(65_000), Some(65_000), Some(7)]);

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -20,7 +20,7 @@ use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::limits::{MAX_PROBE_REPLIES, NETWORK_THREAD_PRIORITY};
 use crate::multicall::responder::{ProbeResponse, probe_over_http};
-use crate::net::Namespace;
+use crate::net::{Namespace, unspecified_address_like};
 use crate::proc::set_realtime_priority;
 
 /// Bounds how long the receiver thread takes to notice a stop request.
@@ -48,6 +48,9 @@ pub struct Handover {
     pub outage: Duration,
     /// Replies that other sites sent after the new holder's first.
     pub overlapping_reply_count: usize,
+    /// Those of them that answer a later request than the new holder's first reply does. A site
+    /// without a gate may answer earlier requests late, although the route has moved.
+    pub misrouted_request_count: usize,
 }
 
 /// Polls the service on background threads until dropped.
@@ -63,12 +66,12 @@ impl ServiceProbe {
     /// Sends one datagram per `interval` from inside `namespace`.
     pub fn start_udp(
         namespace: &Namespace,
-        service: SocketAddrV4,
+        service: SocketAddr,
         interval: Duration,
     ) -> Result<Self> {
         let map_error = || RigError::io("starting the service probe");
         let socket = namespace
-            .run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?
+            .run_inside(|| UdpSocket::bind((unspecified_address_like(service.ip()), 0)))?
             .map_err(map_error())?;
         socket.set_read_timeout(Some(RECEIVE_TIMEOUT)).map_err(map_error())?;
         let mut probe = Self {
@@ -106,7 +109,7 @@ impl ServiceProbe {
     /// connection.
     pub fn start_http(
         namespace: &Namespace,
-        service: SocketAddrV4,
+        service: SocketAddr,
         interval: Duration,
     ) -> Result<Self> {
         let map_error = || RigError::io("starting the service probe");
@@ -237,6 +240,7 @@ pub fn find_handovers(replies: &[ProbeReply]) -> Vec<Handover> {
     sorted.sort_by_key(|r| r.sent_at);
     let mut handovers: Vec<Handover> = Vec::new();
     let Some(mut last) = sorted.first().copied() else { return handovers };
+    let mut first_sequence = 0;
     for reply in sorted {
         if reply.term > last.term {
             if reply.site != last.site {
@@ -247,13 +251,16 @@ pub fn find_handovers(replies: &[ProbeReply]) -> Vec<Handover> {
                     first_reply_at: reply.received_at,
                     outage: reply.received_at.duration_since(last.received_at),
                     overlapping_reply_count: 0,
+                    misrouted_request_count: 0,
                 });
+                first_sequence = reply.sequence;
             }
             last = reply;
         } else if reply.site == last.site {
             last = reply;
         } else if let Some(handover) = handovers.last_mut() {
             handover.overlapping_reply_count += 1;
+            handover.misrouted_request_count += usize::from(reply.sequence > first_sequence);
         }
     }
     handovers

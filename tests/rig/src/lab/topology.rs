@@ -5,21 +5,39 @@
 //! Validation reports all problems together, before anything is built.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize};
 use tierce_api::units::{Span, parse_percentage};
 use toml::Spanned;
 
-use super::plan::{Ipv4Cidr, NetworkPlan};
+use super::plan::NetworkPlan;
 use crate::error::{Result, RigError};
 use crate::limits::{MAX_EXEC_COMMANDS_PER_NODE, MAX_LAB_LINKS, MAX_LAB_NODES, MAX_TOPOLOGY_BYTES};
 use crate::net::LinkRule;
 
 pub const DEFAULT_TOPOLOGY: &str = include_str!("two-sites.toml");
+
+/// The built-in topologies by name, the default first.
+const BUILT_IN_TOPOLOGIES: [(&str, &str); 4] = [
+    ("two-sites", DEFAULT_TOPOLOGY),
+    ("as-per-site", include_str!("as-per-site.toml")),
+    ("two-uplinks", include_str!("two-uplinks.toml")),
+    ("ipv6-only", include_str!("ipv6-only.toml")),
+];
+
+/// Returns the file of a built-in topology. The error lists their names.
+pub fn built_in_topology_text(name: &str) -> Result<&'static str> {
+    let found = BUILT_IN_TOPOLOGIES.iter().find(|(known, _)| *known == name);
+    found.map(|(_, text)| *text).ok_or_else(|| RigError::NotFound {
+        name: name.to_owned(),
+        available: BUILT_IN_TOPOLOGIES.map(|(name, _)| name).join(", "),
+    })
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -82,6 +100,9 @@ pub struct Topology {
     /// The BGP hold time that routers propose. A session uses the lower of the two proposals.
     #[serde(default = "default_hold_time", deserialize_with = "deserialize_duration")]
     pub hold_time: Duration,
+    /// If false, routers keep their default, and compare MEDs only between routes from one AS.
+    #[serde(default = "default_true")]
+    pub always_compare_med: bool,
     pub nodes: BTreeMap<String, Spanned<LabNodeConfig>>,
     #[serde(default)]
     pub links: Vec<Spanned<LabLinkConfig>>,
@@ -91,10 +112,13 @@ pub struct Topology {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct Service {
-    pub address: Ipv4Addr,
+    /// Its family is that of the whole lab.
+    pub address: IpAddr,
     pub port: u16,
     /// The ticket's name, which is also the service's host name in the lab's DNS zone.
     pub ticket: String,
+    /// Gives the ticket an HTTP probe of the service address.
+    pub probe: bool,
     /// A replicated data store whose primary follows the ticket. Only a drill sets this; the
     /// topology file cannot.
     #[serde(skip)]
@@ -113,8 +137,8 @@ pub struct ServiceStore {
 
 impl Default for Service {
     fn default() -> Self {
-        let address = Ipv4Addr::new(192, 0, 2, 10);
-        Self { address, port: 80, ticket: "web".to_owned(), store: None }
+        let address = Ipv4Addr::new(192, 0, 2, 10).into();
+        Self { address, port: 80, ticket: "web".to_owned(), probe: false, store: None }
     }
 }
 
@@ -127,6 +151,9 @@ pub struct LabNodeConfig {
     /// Defaults to 65000 for routers, and counts up from 65001 for sites.
     #[serde(rename = "as")]
     pub asn: Option<u32>,
+    /// Routers only. Without BGP, a router has just the static routes, as a management network has.
+    #[serde(default = "default_true")]
+    pub bgp: bool,
     /// Routers only: also runs OSPF on the links (area 0, point-to-point).
     #[serde(default)]
     pub ospf: bool,
@@ -193,6 +220,10 @@ impl LabLinkConfig {
     }
 }
 
+fn default_true() -> bool {
+    true
+}
+
 fn default_hold_time() -> Duration {
     Duration::from_secs(9)
 }
@@ -239,6 +270,11 @@ impl Topology {
     /// The built-in lab: a client, two sites with an arbitrator, a router, two name servers.
     pub fn built_in() -> Result<Self> {
         Self::parse(DEFAULT_TOPOLOGY, Path::new("two-sites.toml"))
+    }
+
+    /// Fails if no built-in topology has this name.
+    pub fn built_in_named(name: &str) -> Result<Self> {
+        Self::parse(built_in_topology_text(name)?, Path::new(name))
     }
 
     /// `path` appears in errors, and `startup-config` paths are resolved against its directory.
@@ -336,6 +372,11 @@ impl Topology {
             Some(format!("{name}: unsupported daemon for kind {}; {supported}", node.kind.as_str()))
         } else if (node.ospf || !node.bfd_interval.is_zero()) && node.kind != LabNodeKind::Router {
             Some(format!("{name}: only routers have `ospf` and `bfd`; start a speaker by hand"))
+        } else if !node.bgp && (node.kind != LabNodeKind::Router || node.ospf || node.asn.is_some())
+        {
+            Some(format!("{name}: `bgp = false` is for a router without `as` and `ospf`"))
+        } else if node.ospf && self.service.address.is_ipv6() {
+            Some(format!("{name}: the lab has no OSPFv3; use `startup-config` for it"))
         } else if !node.bfd_interval.is_zero() && !BFD_INTERVAL_RANGE.contains(&node.bfd_interval) {
             Some(format!("{name}: `bfd` must be between 10ms and 1s"))
         } else if node.startup_config.is_some() && node.daemon_or_default().is_none() {
@@ -383,8 +424,19 @@ impl Topology {
             findings.push("both ends are on the same node".to_owned());
         }
         if let Some([a, b]) = &link.addresses {
-            match (a.parse::<Ipv4Cidr>(), b.parse::<Ipv4Cidr>()) {
-                (Ok(a), Ok(b)) if a.is_in_same_network(b) && a != b => {}
+            let parse = |text: &String| {
+                let is_usable = |net: &IpNet| {
+                    net.addr().is_ipv4() == self.service.address.is_ipv4() && net.prefix_len() > 0
+                };
+                text.parse().ok().filter(is_usable).ok_or_else(|| {
+                    format!(
+                        "`{text}` is not an address of the service's family with a prefix length, \
+                         such as \"10.0.0.1/30\""
+                    )
+                })
+            };
+            match (parse(a), parse(b)) {
+                (Ok(a), Ok(b)) if a.trunc() == b.trunc() && a != b => {}
                 (Ok(_), Ok(_)) => findings
                     .push(format!("{a} and {b} must be different addresses in the same subnet")),
                 (Err(e), _) | (_, Err(e)) => findings.push(e),
@@ -463,6 +515,9 @@ endpoints = ["c:eth0", "r:eth1"]
             [1, 2, 1]
         );
         Topology::parse(MINIMAL_TOPOLOGY, Path::new("x.toml")).unwrap();
+        for (name, text) in BUILT_IN_TOPOLOGIES {
+            assert_eq!(Topology::parse(text, Path::new(name)).unwrap().name, name);
+        }
     }
 
     #[test]

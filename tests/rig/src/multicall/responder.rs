@@ -9,7 +9,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -72,7 +72,7 @@ impl ProbeResponse {
 pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> std::io::Result<()> {
     let invalid_address =
         |e| std::io::Error::new(std::io::ErrorKind::InvalidInput, format!("{at}: {e}"));
-    let at: SocketAddrV4 = at.parse().map_err(invalid_address)?;
+    let at: SocketAddr = at.parse().map_err(invalid_address)?;
     let socket = UdpSocket::from(bind_nonlocal(at, Type::DGRAM)?);
     let listener = bind_nonlocal(at, Type::STREAM)?;
     listener.listen(LISTEN_BACKLOG)?;
@@ -86,8 +86,9 @@ pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> s
     spawn_udp_server(socket, site, move || read_term_file(&term))
 }
 
-fn bind_nonlocal(at: SocketAddrV4, kind: Type) -> std::io::Result<Socket> {
-    let socket = Socket::new(Domain::IPV4, kind, None)?;
+fn bind_nonlocal(at: SocketAddr, kind: Type) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(at), kind, None)?;
+    // Linux applies this option to IPv6 sockets too.
     socket.set_freebind_v4(true)?;
     socket.set_reuse_address(true)?;
     socket.bind(&at.into()).map(|()| socket)
@@ -119,7 +120,7 @@ fn spawn_udp_server(
 pub(crate) struct UdpResponder(Socket);
 
 impl UdpResponder {
-    pub(crate) fn start(at: SocketAddrV4, site: &str) -> std::io::Result<Self> {
+    pub(crate) fn start(at: SocketAddr, site: &str) -> std::io::Result<Self> {
         let socket = bind_nonlocal(at, Type::DGRAM)?;
         spawn_udp_server(socket.try_clone()?.into(), site.to_owned(), || 0)?;
         Ok(Self(socket))
@@ -168,8 +169,8 @@ fn handle_http_request(
 }
 
 /// Opens a new connection for each call.
-pub(crate) fn probe_over_http(service: SocketAddrV4) -> std::io::Result<ProbeResponse> {
-    let mut stream = TcpStream::connect_timeout(&service.into(), HTTP_TIMEOUT)?;
+pub(crate) fn probe_over_http(service: SocketAddr) -> std::io::Result<ProbeResponse> {
+    let mut stream = TcpStream::connect_timeout(&service, HTTP_TIMEOUT)?;
     stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
     write!(stream, "GET / HTTP/1.1\r\nHost: {service}\r\nConnection: close\r\n\r\n")?;
     let mut text = String::new();
@@ -214,9 +215,7 @@ mod tests {
     #[test]
     fn http_response_has_site_term_and_timestamp() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let std::net::SocketAddr::V4(address) = listener.local_addr().unwrap() else {
-            panic!("IPv4")
-        };
+        let address = listener.local_addr().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         write_term_file(&log, 9).unwrap();

@@ -10,7 +10,7 @@ mod relay;
 mod rule;
 mod switch;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,11 @@ pub use switch::Switch;
 use crate::error::{Result, RigError};
 use crate::limits::MAX_MACHINES;
 use switch::PortMode;
+
+/// Returns the wildcard address of the same family.
+pub(crate) fn unspecified_address_like(address: IpAddr) -> IpAddr {
+    if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
 
 /// Machines are indexed from 0. Each ordered pair of machines has its own rule.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
-//! Configures BIRD 2. Tierce encodes the ticket's term in the BGP MED attribute, so the router must
-//! compare MEDs across all neighbours. Graceful restart is off, because it would keep the route of
-//! a dead site.
+//! Configures BIRD 2. Tierce encodes the ticket's term in the BGP MED attribute, which decides at once
+//! if the router compares MEDs across all neighbours. Graceful restart is off, because it would
+//! keep the route of a dead site.
 //!
 //! A router can stand in for a site without Tierce: `birdc enable service` enables a static
 //! protocol that announces the service address.
@@ -23,15 +23,16 @@ fn render_config(context: &NodeConfigContext<'_>) -> String {
     let (planned_node, asn) =
         (context.planned_node(), context.planned_node().asn.unwrap_or_default());
     let hold_secs = context.plan.bgp_hold_time.as_secs();
+    let (family, service) = (context.family(), ipnet::IpNet::from(context.plan.service.address));
+    let med_switch = if context.plan.compares_all_meds { "on" } else { "off" };
     let mut config = format!(
         "log stderr all;\nrouter id {};\n\
          protocol device {{ scan time 1; }}\n\
-         protocol direct {{ ipv4; interface \"-lo\", \"*\"; }}\n\
-         protocol kernel {{ ipv4 {{\n  import none;\n  \
+         protocol direct {{ {family}; interface \"-lo\", \"*\"; }}\n\
+         protocol kernel {{ {family} {{\n  import none;\n  \
          export where source != RTS_DEVICE && source != RTS_STATIC;\n}}; }}\n\
-         protocol static service {{ disabled; ipv4; route {}/32 blackhole; }}\n",
-        planned_node.primary_ip(),
-        context.plan.service.address,
+         protocol static service {{ disabled; {family}; route {service} blackhole; }}\n",
+        planned_node.router_id(),
     );
     let bfd_ms = planned_node.config.bfd_interval.as_millis();
     if bfd_ms > 0 {
@@ -52,11 +53,11 @@ fn render_config(context: &NodeConfigContext<'_>) -> String {
         let _ = write!(
             config,
             "protocol bgp peer{index} {{\n  local as {asn};\n  neighbor {peer} as {peer_as};\n  \
-             direct; passive {passive}; med metric on; graceful restart off; \
+             direct; passive {passive}; med metric {med_switch}; graceful restart off; \
              bfd {bfd_switch};\n  \
              hold time {hold_secs}; connect delay time 1; connect retry time 1; error wait time \
              1, 2;\n  \
-             ipv4 {{ import all; {export}; }};\n}}\n"
+             {family} {{ import all; {export}; }};\n}}\n"
         );
     }
     let ports: Vec<String> = context.ospf_interfaces().iter().map(|p| format!("\"{p}\"")).collect();

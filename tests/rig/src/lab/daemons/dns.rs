@@ -6,12 +6,13 @@
 
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::{BootSteps, DaemonSpec, NodeConfigContext, ReadinessCheck};
 use crate::error::Result;
 use crate::lab::topology::LabNodeKind;
+use crate::net::unspecified_address_like;
 
 pub(super) const NAMED_PATH: &str = "/usr/sbin/named";
 pub(super) const KNOTD_PATH: &str = "/usr/sbin/knotd";
@@ -23,15 +24,15 @@ const RESPONSE_CODE_MASK: u8 = 0x0f;
 
 impl NodeConfigContext<'_> {
     /// The primary comes first.
-    pub(super) fn name_server_ips(&self) -> Vec<Ipv4Addr> {
+    pub(super) fn name_server_ips(&self) -> Vec<IpAddr> {
         self.plan
             .nodes_of_kind(LabNodeKind::NameServer)
             .map(super::PlannedNode::primary_ip)
             .collect()
     }
 
-    fn dns_address(&self) -> SocketAddrV4 {
-        SocketAddrV4::new(self.planned_node().primary_ip(), 53)
+    fn dns_address(&self) -> SocketAddr {
+        SocketAddr::new(self.planned_node().primary_ip(), 53)
     }
 
     /// A secondary cannot serve the zone before the routers have a path to its primary, so only its
@@ -44,7 +45,7 @@ impl NodeConfigContext<'_> {
     }
 
     /// Returns `None` if this node is the primary itself.
-    fn dns_primary_ip(&self) -> Option<Ipv4Addr> {
+    fn dns_primary_ip(&self) -> Option<IpAddr> {
         self.name_server_ips().first().copied().filter(|ip| *ip != self.planned_node().primary_ip())
     }
 
@@ -57,7 +58,9 @@ impl NodeConfigContext<'_> {
             let _ = writeln!(text, "@ IN NS {name}.{ZONE}.");
         }
         for planned_node in &self.plan.nodes {
-            let _ = writeln!(text, "{} IN A {}", planned_node.name, planned_node.primary_ip());
+            let ip = planned_node.primary_ip();
+            let record_type = if ip.is_ipv4() { "A" } else { "AAAA" };
+            let _ = writeln!(text, "{} IN {record_type} {ip}", planned_node.name);
         }
         let path = self.file_path("zone");
         let written = std::fs::write(&path, text);
@@ -67,7 +70,7 @@ impl NodeConfigContext<'_> {
 }
 
 /// Returns true if `server` answers a query for the lab zone's SOA with a record.
-pub(in crate::lab) fn serves_zone(server: SocketAddrV4) -> std::io::Result<bool> {
+pub(in crate::lab) fn serves_zone(server: SocketAddr) -> std::io::Result<bool> {
     // The header has id 1 and one question, which ends with type SOA and class IN.
     let mut query = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in ZONE.split('.') {
@@ -84,7 +87,7 @@ pub(in crate::lab) fn serves_zone(server: SocketAddrV4) -> std::io::Result<bool>
     Ok(flags & RESPONSE_CODE_MASK == 0 && answer_count > 0)
 }
 
-fn format_address_list(addresses: &[Ipv4Addr], terminator: &str) -> String {
+fn format_address_list(addresses: &[IpAddr], terminator: &str) -> String {
     addresses.iter().fold(String::new(), |list, ip| list + &format!("{ip}{terminator}"))
 }
 
@@ -107,7 +110,7 @@ pub(super) fn configure_bind(context: &NodeConfigContext<'_>) -> Result<BootStep
     let text = format!(
         "options {{\n  directory \"{dir}\";\n  pid-file none;\n  \
          session-keyfile \"{dir}/session.key\";\n  listen-on {{ any; }};\n  \
-         listen-on-v6 {{ none; }};\n  recursion no;\n  allow-query {{ any; }};\n  \
+         listen-on-v6 {{ any; }};\n  recursion no;\n  allow-query {{ any; }};\n  \
          allow-transfer {{ any; }};\n  notify-delay 0;\n}};\ncontrols {{ }};\n\
          zone \"{ZONE}\" {{ {role} }};\n"
     );
@@ -137,11 +140,13 @@ pub(super) fn configure_knot(context: &NodeConfigContext<'_>) -> Result<BootStep
     };
     let remotes = if remotes.is_empty() { remotes } else { format!("remote:\n{remotes}") };
     let text = format!(
-        "server:\n    listen: 0.0.0.0@53\n    rundir: {dir}\n\
+        "server:\n    listen: {}@53\n    rundir: {dir}\n\
          log:\n  - target: stderr\n    any: info\n\
          database:\n    storage: {dir}\n\
-         acl:\n  - id: lab\n    address: 0.0.0.0/0\n    action: [update, transfer, notify]\n\
-         {remotes}zone:\n  - domain: {ZONE}\n    storage: {dir}\n    acl: lab\n{role}"
+         acl:\n  - id: lab\n    address: [0.0.0.0/0, \"::/0\"]\n    \
+         action: [update, transfer, notify]\n\
+         {remotes}zone:\n  - domain: {ZONE}\n    storage: {dir}\n    acl: lab\n{role}",
+        unspecified_address_like(context.plan.service.address),
     );
     let file = context.write_config("knot.conf", &text)?;
     let knotd = DaemonSpec::new("knotd", KNOTD_PATH, &["-c", &file])
@@ -150,8 +155,10 @@ pub(super) fn configure_knot(context: &NodeConfigContext<'_>) -> Result<BootStep
 }
 
 pub(super) fn configure_unbound(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
+    let any = unspecified_address_like(context.plan.service.address);
+    let ipv6 = if any.is_ipv6() { "yes" } else { "no" };
     let mut text = format!(
-        "server:\n  interface: 0.0.0.0\n  access-control: 0.0.0.0/0 allow\n  do-ip6: no\n  \
+        "server:\n  interface: {any}\n  access-control: {any}/0 allow\n  do-ip6: {ipv6}\n  \
          username: \"\"\n  chroot: \"\"\n  directory: \"{}\"\n  pidfile: \"\"\n  use-syslog: no\n  \
          module-config: \"iterator\"\n  local-zone: \"test.\" nodefault\n\
          remote-control:\n  control-enable: no\nstub-zone:\n  name: \"{ZONE}\"\n",

@@ -4,8 +4,8 @@
 //!
 //! Differences from FRR's defaults:
 //!
-//! - MEDs are compared across all neighbours, and a missing MED ranks worst, because Tierce encodes
-//!   the ticket's term in that BGP attribute.
+//! - Routes need no policy. Unless the topology says otherwise, MEDs are compared across all
+//!   neighbours, and a missing MED ranks worst, because Tierce encodes the ticket's term in them.
 //! - Graceful restart is off, because it would keep the route of a dead site.
 //! - OSPF throttling is reduced. By default a second change of an LSA within one second is dropped,
 //!   and only received again after five.
@@ -51,7 +51,7 @@ pub(super) fn configure(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
 }
 
 fn render_config(context: &NodeConfigContext<'_>) -> String {
-    let (planned_node, id) = (context.planned_node(), context.planned_node().primary_ip());
+    let (planned_node, id) = (context.planned_node(), context.planned_node().router_id());
     let hold_secs = context.plan.bgp_hold_time.as_secs();
     let mut config = format!("hostname {}\n", planned_node.name);
     let bfd_ms = planned_node.config.bfd_interval.as_millis();
@@ -72,12 +72,14 @@ fn render_config(context: &NodeConfigContext<'_>) -> String {
     let _ = write!(
         config,
         "router bgp {}\n bgp router-id {id}\n no bgp ebgp-requires-policy\n \
-         no bgp network import-check\n bgp always-compare-med\n \
-         bgp bestpath med missing-as-worst\n timers bgp {} {hold_secs}\n",
+         no bgp network import-check\n timers bgp {} {hold_secs}\n",
         planned_node.asn.unwrap_or_default(),
         (hold_secs / 3).max(1),
     );
-    let mut families = String::new();
+    if context.plan.compares_all_meds {
+        config += " bgp always-compare-med\n bgp bestpath med missing-as-worst\n";
+    }
+    let (family, mut families) = (context.family(), String::new());
     for BgpNeighbor { address: peer, asn, is_router } in context.bgp_neighbors() {
         let _ = write!(
             config,
@@ -87,13 +89,15 @@ fn render_config(context: &NodeConfigContext<'_>) -> String {
         if bfd_ms > 0 {
             let _ = write!(config, " neighbor {peer} bfd\n neighbor {peer} bfd profile lab\n");
         }
+        let _ = writeln!(families, "  neighbor {peer} activate");
         if is_router {
             let _ = writeln!(families, "  neighbor {peer} next-hop-self");
         } else {
             let _ = writeln!(config, " neighbor {peer} passive");
         }
     }
-    let _ = write!(config, " address-family ipv4 unicast\n{families} exit-address-family\nexit\n");
+    let _ =
+        write!(config, " address-family {family} unicast\n{families} exit-address-family\nexit\n");
     if planned_node.config.ospf {
         let _ = write!(
             config,

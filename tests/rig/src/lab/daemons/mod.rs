@@ -8,7 +8,7 @@ pub(super) mod dns;
 mod frr;
 mod tierce;
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub(super) use tierce::{grant_ticket, provision_cluster};
@@ -24,8 +24,8 @@ pub(super) enum ReadinessCheck {
     UnixSocket(&'static str),
     /// The name server at this address answers a query for the zone's SOA. An open port is not
     /// enough, because BIND answers SERVFAIL until it has loaded the zone.
-    ServesZone(SocketAddrV4),
-    TcpPort(SocketAddrV4),
+    ServesZone(SocketAddr),
+    TcpPort(SocketAddr),
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ impl BootSteps {
 }
 
 struct BgpNeighbor {
-    address: Ipv4Addr,
+    address: IpAddr,
     asn: u32,
     is_router: bool,
 }
@@ -80,6 +80,11 @@ pub(super) struct NodeConfigContext<'a> {
 impl<'a> NodeConfigContext<'a> {
     fn planned_node(&self) -> &'a PlannedNode {
         &self.plan.nodes[self.node_index]
+    }
+
+    /// The lab's address family, as BIRD and FRR spell it.
+    fn family(&self) -> &'static str {
+        if self.plan.service.address.is_ipv4() { "ipv4" } else { "ipv6" }
     }
 
     fn node_dir(&self) -> PathBuf {
@@ -132,6 +137,7 @@ impl<'a> NodeConfigContext<'a> {
 /// Writes the node's config files to its directory, but starts nothing.
 pub(super) fn configure_node(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     match (context.planned_node().config.kind, context.planned_node().config.daemon_or_default()) {
+        (LabNodeKind::Router, _) if !context.planned_node().config.bgp => Ok(BootSteps::default()),
         (LabNodeKind::Router, Some(DaemonKind::Bird)) => bird::configure(context),
         (LabNodeKind::Router, _) => frr::configure(context),
         (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => dns::configure_knot(context),
@@ -146,6 +152,7 @@ pub(super) fn configure_node(context: &NodeConfigContext<'_>) -> Result<BootStep
 /// Returns pairs of an executable's path and the Debian package that provides it.
 fn required_programs(planned_node: &PlannedNode) -> &'static [(&'static str, &'static str)] {
     match (planned_node.config.kind, planned_node.config.daemon_or_default()) {
+        (LabNodeKind::Router, _) if !planned_node.config.bgp => &[],
         (LabNodeKind::Router, Some(DaemonKind::Bird)) => &[(bird::BIRD_PATH, "bird2")],
         (LabNodeKind::Router, _) => &[(frr::BGPD_PATH, "frr"), (frr::VTYSH_PATH, "frr")],
         (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => &[(dns::KNOTD_PATH, "knot")],

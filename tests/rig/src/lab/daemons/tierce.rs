@@ -2,7 +2,7 @@
 //! service address, its BGP route and its DNS name.
 
 use std::fmt::Write as _;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -18,6 +18,7 @@ use crate::lab::plan::NetworkPlan;
 use crate::lab::topology::{LabNodeKind, ServiceStore};
 use crate::limits::CLUSTER_FORMATION_TIMEOUT;
 use crate::machine::Machine;
+use crate::net::unspecified_address_like;
 use crate::programs::Programs;
 
 /// The default path, so that `tierce status` works on a site without options.
@@ -53,7 +54,7 @@ fn cluster_builder(plan: &NetworkPlan, lab_dir: &Path) -> ClusterBuilder {
         builder = builder.member(
             &planned_node.name,
             kind,
-            &[SocketAddrV4::new(planned_node.primary_ip(), DEFAULT_MEMBER_PORT)],
+            &[SocketAddr::new(planned_node.primary_ip(), DEFAULT_MEMBER_PORT)],
         );
     }
     builder
@@ -91,46 +92,59 @@ pub(super) fn configure_site(context: &NodeConfigContext<'_>) -> Result<BootStep
 
 fn render_ticket_config(context: &NodeConfigContext<'_>, planned_node: &PlannedNode) -> String {
     let service = &context.plan.service;
-    let (ticket, address, ip) = (&service.ticket, service.address, planned_node.primary_ip());
-    let interface = planned_node.interfaces.first().map_or("lo", |p| &p.name);
+    let (ticket, address) = (&service.ticket, service.address);
+    let interface = match &planned_node.interfaces[..] {
+        [only] => &only.name,
+        _ => "lo",
+    };
     let (log, listen_address) =
-        (context.file_path("service"), format!("{address}:{}", service.port));
+        (context.file_path("service"), SocketAddr::new(address, service.port).to_string());
     let params = [("log", &*log), ("site", &planned_node.name), ("answer", &listen_address)];
     let mut text = format!(
         "{}\n[ticket.address]\nip = \"{address}\"\ninterface = \"{interface}\"\n\
          gate = \"preferred\"\n",
         TicketBuilder::automatic(ticket).resource(ticket, "ocf:rig:witness", &params)
     );
+    if service.probe {
+        let _ = write!(text, "\n[[ticket.probe]]\nurl = \"http://{listen_address}/\"\n");
+    }
     if let Some(ServiceStore { driver, port, max_loss_bytes: max_loss }) = service.store {
         let _ = write!(
             text,
             "\n[ticket.data]\ndriver = \"{}\"\nmax-loss = \"{max_loss}B\"\nrejoin = \"rewind\"\n\
-             params = {{ user = \"root\", file = \"{}\", listen = \"0.0.0.0:{port}\" }}\n",
+             params = {{ user = \"root\", file = \"{}\", listen = \"{}\" }}\n",
             context.lab_dir.join(driver).display(),
-            context.file_path("records")
+            context.file_path("records"),
+            SocketAddr::new(unspecified_address_like(address), port),
         );
         for other in context.plan.nodes_of_kind(LabNodeKind::Site) {
-            let _ = writeln!(text, "sites.\"{}\" = \"{}:{port}\"", other.name, other.primary_ip());
+            let copy = SocketAddr::new(other.primary_ip(), port);
+            let _ = writeln!(text, "sites.\"{}\" = \"{copy}\"", other.name);
         }
     }
     if let Some(primary) = context.name_server_ips().first() {
+        let primary = SocketAddr::new(*primary, 53);
         let _ = write!(
             text,
-            "\n[ticket.dns]\nserver = \"{primary}:53\"\nzone = \"{ZONE}.\"\n\
+            "\n[ticket.dns]\nserver = \"{primary}\"\nzone = \"{ZONE}.\"\n\
              name = \"{ticket}.{ZONE}.\"\naddresses = [\"{address}\"]\nttl = 1\n"
         );
     }
-    let router = context.bgp_neighbors().into_iter().find(|neighbor| neighbor.is_router);
-    if let Some((BgpNeighbor { address: peer, asn: peer_as, .. }, local_as)) =
-        router.zip(planned_node.asn)
-    {
+    let mut routers = context.bgp_neighbors();
+    routers.retain(|neighbor| neighbor.is_router);
+    if let Some(local_as) = planned_node.asn.filter(|_| !routers.is_empty()) {
         let _ = write!(
             text,
-            "\n[ticket.bgp]\nlocal-as = {local_as}\nrouter-id = \"{ip}\"\n\
-             prefix = \"{address}/32\"\nnext-hop = \"{ip}\"\nhold-time = \"{}s\"\n\
-             [[ticket.bgp.peer]]\naddress = \"{peer}:179\"\nas = {peer_as}\n",
+            "\n[ticket.bgp]\nlocal-as = {local_as}\nrouter-id = \"{}\"\n\
+             prefix = \"{}\"\nhold-time = \"{}s\"\n",
+            planned_node.router_id(),
+            ipnet::IpNet::from(address),
             context.plan.bgp_hold_time.as_secs()
         );
+        for BgpNeighbor { address, asn, .. } in routers {
+            let peer = SocketAddr::new(address, 179);
+            let _ = write!(text, "[[ticket.bgp.peer]]\naddress = \"{peer}\"\nas = {asn}\n");
+        }
     }
     text
 }

@@ -22,7 +22,9 @@ fn address_responds_only_while_gate_is_open_and_lease_is_renewed() {
         |a, extra: &[_]| node.call_agent("gate", a, &[&[ip], extra].concat()),
         |a| node.call_agent("vip", a, &[ip]),
     );
-    // A probe must not create any nftables rules.
+    // Neither a probe nor the reload of a stopped resource may create any nftables rules.
+    gate("reload-agent", &[]).assert_exit_code(OCF_NOT_RUNNING);
+    vip("reload-agent").assert_exit_code(OCF_NOT_RUNNING);
     gate("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
     vip("monitor").assert_exit_code(OCF_NOT_RUNNING);
     assert_eq!(node.run_shell("nft list ruleset").assert_exit_code(OCF_SUCCESS), "");
@@ -447,7 +449,8 @@ fn dns_monitor_repairs_several_names_and_tolerates_a_dead_primary() {
     let call = |action: &str, names: &'static str, servers: &'static str| {
         let ip = ("ip", "192.0.2.10 2001:db8::10");
         let site = [("zone", "demo.test"), ("site", "paris"), ("term", "5"), ip];
-        let params = [&site[..], &[("hostname", names), ("server", servers)]].concat();
+        let mut params = [&site[..], &[("hostname", names), ("server", servers)]].concat();
+        params.extend((action == "monitor").then_some(MONITOR_INTERVAL_PARAM));
         node.call_agent("dns", action, &params)
     };
     let update = |change: &str| {
@@ -466,6 +469,10 @@ fn dns_monitor_repairs_several_names_and_tolerates_a_dead_primary() {
     call("monitor", one_name, both).assert_exit_reason(OCF_DEGRADED, &[dead]);
     call("reload-agent", two_names, both).assert_exit_code(OCF_SUCCESS);
     assert_eq!(resolve("api.demo.test AAAA"), "2001:db8::10");
+
+    // A monitor must not write what neither a start nor a reload has set.
+    call("monitor", "old.demo.test", live).assert_exit_reason(OCF_DEGRADED, &["other records"]);
+    assert_eq!(resolve("old.demo.test A"), "");
 
     update("del www.demo.test A\\ndel _ticket.api.demo.test TXT");
     call("monitor", two_names, live).assert_exit_code(OCF_SUCCESS);

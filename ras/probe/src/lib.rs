@@ -142,7 +142,10 @@ impl Probe {
             }
             Protocol::Dns(name, kind) => query_record(address, name, *kind, deadline).await,
         };
-        result.map_err(|failure| ProbeError::Failed { address: address.ip(), failure })
+        result.map_err(|failure| match failure {
+            RequestFailure::Io(e) if is_local_shortage(&e) => ProbeError::Local(e.to_string()),
+            failure => ProbeError::Failed { address: address.ip(), failure },
+        })
     }
 
     async fn resolve_via(&self, server: SocketAddr) -> Result<Vec<SocketAddr>, ProbeError> {
@@ -160,6 +163,12 @@ impl Probe {
     fn unresolved(&self, reason: &dyn std::fmt::Display) -> ProbeError {
         ProbeError::Unresolved { host: self.url.host().to_owned(), reason: reason.to_string() }
     }
+}
+
+/// Returns true if this machine has run out of descriptors, memory or ports.
+fn is_local_shortage(error: &std::io::Error) -> bool {
+    use nix::libc::{EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM};
+    matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOBUFS | ENOMEM | EADDRNOTAVAIL))
 }
 
 async fn query_record(

@@ -141,9 +141,11 @@ impl Announcer {
     /// # Errors
     ///
     /// Fails like `request_advertisement`.
-    pub fn hand_over(&self, prefix: IpNet, successors: &[&Self]) -> Result<(), AnnounceError> {
+    pub fn release_prefix(&self, prefix: IpNet, successors: &[&Self]) -> Result<(), AnnounceError> {
         match &self.0 {
-            RunningBackend::Bgp(speakers) => speakers.hand_over(prefix, &bgp_groups(successors))?,
+            RunningBackend::Bgp(speakers) => {
+                speakers.release_prefix(prefix, &bgp_groups(successors))?;
+            }
             RunningBackend::Daemon(own) if successors.iter().any(|s| s.uses_daemon(own)) => {
                 own.reconciler.forget_prefix(prefix);
             }

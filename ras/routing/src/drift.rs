@@ -46,7 +46,7 @@ pub(crate) struct DriftTracker {
     drift: Option<RouteDrift>,
     resend_count: u32,
     /// False if the drift may only be the delay with which a new route or session gets its update.
-    is_interference: bool,
+    is_external_change: bool,
     was_in_sync: bool,
     had_peer_up: bool,
 }
@@ -77,11 +77,11 @@ impl DriftTracker {
         let previous = std::mem::replace(&mut self.drift, drift);
         if drift.is_none() {
             (self.was_in_sync, self.resend_count) = (true, 0);
-            let repaired = previous.filter(|_| self.is_interference);
+            let repaired = previous.filter(|_| self.is_external_change);
             return repaired.map_or(DriftVerdict::NoAction, DriftVerdict::Repaired);
         }
         if previous.is_none() {
-            self.is_interference =
+            self.is_external_change =
                 metric.is_none() || self.was_in_sync && (had_peer_up || !is_originated);
         }
         self.resend_count = self.resend_count.saturating_add(1);

@@ -164,7 +164,9 @@ impl ReconcilerTask {
             let now = Instant::now();
             let next = states.iter_mut().min_by_key(|(_, s)| (s.due_at.max(now), s.is_sent));
             match next {
-                Some((prefix, state)) if state.due_at <= now => self.serve(*prefix, state).await,
+                Some((prefix, state)) if state.due_at <= now => {
+                    self.update_or_check_prefix(*prefix, state).await;
+                }
                 Some((_, state)) => tokio::select! {
                     _ = changes.changed() => {}
                     () = sleep_until(state.due_at) => {}
@@ -174,7 +176,7 @@ impl ReconcilerTask {
         }
     }
 
-    async fn serve(&mut self, prefix: IpNet, state: &mut PrefixState) {
+    async fn update_or_check_prefix(&mut self, prefix: IpNet, state: &mut PrefixState) {
         let result = if state.is_sent {
             self.check_exports(prefix, state).await
         } else {
@@ -185,7 +187,16 @@ impl ReconcilerTask {
         state.due_at = Instant::now() + DAEMON_RETRY_INTERVAL;
         // One failure may be a restart of the daemon. After two, its last report is worthless.
         if has_failed_before {
-            let diagnostics = vec![Diagnostic::new(PreflightGrade::Bad, error)];
+            // A daemon that is slow, or fails a query, may well go on announcing the route.
+            let is_conclusive = match error {
+                RouterError::Unreachable { .. } => true,
+                RouterError::WriteTimeout { .. } | RouterError::ResponseTimeout { .. } => false,
+                _ => !state.is_sent,
+            };
+            let subject =
+                if is_conclusive { DiagnosticSubject::Backend } else { DiagnosticSubject::Query };
+            let diagnostics =
+                vec![Diagnostic { subject, ..Diagnostic::new(PreflightGrade::Bad, error) }];
             self.publish_status(prefix, RouteStatus { peers: Vec::new(), diagnostics });
         }
     }

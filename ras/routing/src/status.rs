@@ -64,6 +64,8 @@ pub enum DiagnosticSubject {
     Daemon(PreflightCheck),
     /// A repair of a routing daemon's route has not helped.
     Drift(RouteDrift),
+    /// A routing daemon may run, but has not told the state of its sessions.
+    Query,
 }
 
 impl Diagnostic {

@@ -30,8 +30,8 @@ the new holder's address. BIND, Knot and PowerDNS support this.
 
 Use it after the service in the group that the ticket governs, once per site. A stop leaves the \
 records for the next holder to replace, because resolvers would cache the absence of the name. \
-A monitor restores records that somebody has changed or deleted. If it cannot read or restore \
-them, it reports the resource as degraded, which stops nothing.
+A recurring monitor restores records that somebody has changed or deleted. If it cannot \
+read or restore them, it reports the resource as degraded, which stops nothing.
 
 When the node freezes, no local action is needed: the next holder writes with a newer term. A \
 start that finds a newer term of another site fails as \"not permitted\". The cluster does not \
@@ -159,12 +159,14 @@ impl ResourceAgent for DnsAgent {
         self.require_one_primary_per_name(&results)?;
         // All nodes of this site see the same DNS records, so a local file marks the node that
         // started the resource.
+        self.save_intended_records(call)?;
         files::write_state_file(&call.state_file_path("term"), &term.to_string())?;
         Ok(Health::Running)
     }
 
     async fn stop(&self, call: &AgentCall) -> Result<()> {
-        files::remove_if_exists(&call.state_file_path("term"))
+        files::remove_if_exists(&call.state_file_path("term"))?;
+        files::remove_if_exists(&call.state_file_path("records"))
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
@@ -180,15 +182,26 @@ impl ResourceAgent for DnsAgent {
         let reads = run_concurrently(all.clone(), move |settings| async move {
             PreparedUpdate::new(settings)?.read_records(deadline).await
         });
+        // A probe changes nothing, and a recurring monitor may still have the parameters from
+        // before a reload.
+        let intended: Vec<String> =
+            files::read_record(&call.state_file_path("records")).unwrap_or_default();
+        let may_repair = |settings: &Settings| {
+            call.monitor_interval.is_some() && intended.contains(&describe_records(settings))
+        };
         for (settings, read) in all.into_iter().zip(reads.await) {
-            match read {
-                Ok(served) if needs_repair(&settings, &served, term)? => drifted.push(settings),
-                Ok(_) => {}
+            match read.and_then(|served| check_drift(&settings, &served, term)) {
+                Ok(true) if may_repair(&settings) => drifted.push(settings),
+                Ok(true) => warnings.push(format!("{} has other records", settings.name)),
+                Ok(false) => {}
+                Err(error) if error.is_superseded() && !may_hold_ticket(call).await => {
+                    return Err(error.into());
+                }
                 Err(error) => warnings.push(error.to_string()),
             }
         }
         if !drifted.is_empty()
-            && let Err(error) = repair_records(call, drifted, term).await
+            && let Err(error) = write_records_if_granted(call, drifted, term).await
         {
             warnings.push(format!("the records were changed and cannot be restored: {error}"));
         }
@@ -224,14 +237,11 @@ impl ResourceAgent for DnsAgent {
     /// Succeeds even if a write fails. A failed reload would restart the service, and the next
     /// monitor repeats or reports the write anyway.
     async fn reload(&self, call: &AgentCall) -> Result<()> {
-        let Some(term) = read_term_saved_at_start(call) else {
-            return Err(ActionError::new(
-                OcfCode::NotRunning,
-                "the resource is not running here; nothing was done",
-            ));
+        let term = read_term_saved_at_start(call).ok_or_else(super::not_started_error)?;
+        self.save_intended_records(call)?;
+        let written = async {
+            write_records_if_granted(call, self.settings_with_tsig_key(call)?, term).await
         };
-        let written =
-            async { repair_records(call, self.settings_with_tsig_key(call)?, term).await };
         if let Err(error) = written.await {
             eprintln!("the next monitor repeats the update: {error}");
         }
@@ -275,7 +285,11 @@ async fn write_records(
 }
 
 /// Writes nothing if the resource's ticket has been revoked, although the stop is still to come.
-async fn repair_records(call: &AgentCall, all: Vec<Settings>, started_term: DnsTerm) -> Result<()> {
+async fn write_records_if_granted(
+    call: &AgentCall,
+    all: Vec<Settings>,
+    started_term: DnsTerm,
+) -> Result<()> {
     if let Some(ticket) = call.raw_param("ticket")
         && !cluster::is_ticket_granted(call, ticket).await?
     {
@@ -289,12 +303,26 @@ async fn repair_records(call: &AgentCall, all: Vec<Settings>, started_term: DnsT
     Ok(())
 }
 
-/// Fails if another site has taken the name over.
-fn needs_repair(settings: &Settings, served: &ServedRecords, term: DnsTerm) -> Result<bool> {
+/// The ticket outranks a fence record, so a foreign record must not stop the ticket's holder.
+async fn may_hold_ticket(call: &AgentCall) -> bool {
+    let Some(ticket) = call.raw_param("ticket") else { return false };
+    cluster::is_ticket_granted(call, ticket).await.unwrap_or(true)
+}
+
+fn describe_records(settings: &Settings) -> String {
+    format!("{} {} {:?}", settings.name, settings.ttl, settings.addrs)
+}
+
+/// Returns true if the records need a repair. Fails if another site has taken the name over.
+fn check_drift(
+    settings: &Settings,
+    served: &ServedRecords,
+    term: DnsTerm,
+) -> Result<bool, DnsError> {
     match &served.fence {
         Some(fence) if fence.term >= term && fence.site != settings.site => {
             let record = fence_record_name(&settings.name)?.to_string();
-            Err(DnsError::Superseded { record, term: fence.term, site: fence.site.clone() }.into())
+            Err(DnsError::Superseded { record, term: fence.term, site: fence.site.clone() })
         }
         Some(fence) => Ok(!served.is_current(settings, term.max(fence.term))),
         None => Ok(true),
@@ -302,6 +330,11 @@ fn needs_repair(settings: &Settings, served: &ServedRecords, term: DnsTerm) -> R
 }
 
 impl DnsAgent {
+    fn save_intended_records(&self, call: &AgentCall) -> Result<()> {
+        let records: Vec<_> = self.0.iter().map(describe_records).collect();
+        files::write_record(&call.state_file_path("records"), &records)
+    }
+
     fn settings_with_tsig_key(&self, call: &AgentCall) -> Result<Vec<Settings>> {
         let key = call
             .raw_param("keyfile")

@@ -131,6 +131,9 @@ impl ResourceAgent for GateAgent {
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
+        if files::read_record::<IpAddr>(&record_path(call))?.is_empty() {
+            return Err(super::not_started_error());
+        }
         self.shut_removed_addresses(call).await?;
         self.start(call).await.map(drop)
     }

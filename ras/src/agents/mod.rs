@@ -100,3 +100,8 @@ pub(crate) async fn dispatch_action<A: ResourceAgent>(
     }
     Ok(Health::Running)
 }
+
+/// The result of a reload on a node that has not started the resource.
+fn not_started_error() -> ActionError {
+    ActionError::new(OcfCode::NotRunning, "the resource is not running here; nothing was done")
+}

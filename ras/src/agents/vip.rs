@@ -259,6 +259,9 @@ impl ResourceAgent for VipAgent {
     /// subnet.
     async fn reload(&self, call: &AgentCall) -> Result<()> {
         let (old, new) = (read_placements(call)?, self.resolve_placements()?);
+        if old.is_empty() {
+            return Err(super::not_started_error());
+        }
         old.iter().filter(|place| !new.contains(place)).try_for_each(Placement::delete)?;
         self.start(call).await.map(drop)
     }

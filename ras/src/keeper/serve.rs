@@ -149,7 +149,8 @@ impl KeeperState<'_> {
         announcer.advertise_and_wait(&prefixes, self.advertisement, deadline).await?;
         let (kept, removed): (Vec<_>, Vec<_>) =
             self.prefixes.iter().partition(|prefix| prefixes.contains(prefix));
-        kept.into_iter().try_for_each(|prefix| self.announcer.hand_over(prefix, &[&announcer]))?;
+        kept.into_iter()
+            .try_for_each(|prefix| self.announcer.release_prefix(prefix, &[&announcer]))?;
         self.announcer.advertise_and_wait(&removed, Advertisement::Withdrawn, deadline).await?;
         (self.announcer, self.backend, self.prefixes) = (announcer, backend, prefixes);
         Ok(())

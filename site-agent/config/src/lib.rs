@@ -203,13 +203,19 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// Fails like `save_runtime_copy`.
+    /// Fails like `save_runtime_copy`. If the old endpoints cannot be added, it saves the copy
+    /// without them, and fails too.
     pub fn save_reloaded_runtime_copy(&self, pending_tickets: &[String]) -> std::io::Result<()> {
-        let previous = (!pending_tickets.is_empty())
-            .then(|| Self::load(&self.runtime_dir().join(IN_USE_CONFIG_FILE_NAME)).ok());
-        let merged =
-            previous.flatten().and_then(|old| self.with_endpoints_of(&old, pending_tickets));
-        merged.as_ref().unwrap_or(self).save_runtime_copy().map(drop)
+        if pending_tickets.is_empty() {
+            return self.save_runtime_copy().map(drop);
+        }
+        let previous = Self::load(&self.runtime_dir().join(IN_USE_CONFIG_FILE_NAME)).ok();
+        let merged = previous.and_then(|old| self.with_endpoints_of(&old, pending_tickets));
+        merged.as_ref().unwrap_or(self).save_runtime_copy()?;
+        merged.map(drop).ok_or_else(|| {
+            let names = pending_tickets.join(", ");
+            std::io::Error::other(format!("it lacks the old addresses and routes of {names}"))
+        })
     }
 
     /// With a root ticket, saves a copy that survives a reboot. The initramfs starts the agent with

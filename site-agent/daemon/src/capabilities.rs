@@ -72,7 +72,7 @@ pub(crate) fn missing_resource_reason(
 }
 
 /// Returns the sites that must not get the ticket by a handover, because they lack its resources.
-pub(crate) fn unequipped_sites(registry: &Registry, ticket: &Ticket) -> Vec<MemberName> {
+pub(crate) fn sites_lacking_resources(registry: &Registry, ticket: &Ticket) -> Vec<MemberName> {
     let sites = registry.voting_site_names().into_iter();
     sites.filter(|site| missing_resource_reason(registry, ticket, site).is_some()).collect()
 }

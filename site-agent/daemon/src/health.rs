@@ -50,7 +50,7 @@ pub(crate) fn local_ticket_fault(
                 m.resource_agent_problem.clone().or_else(|| m.policy_conflict.clone())
             });
             let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable);
-            let message = message.or_else(|| failed_route_check(status));
+            let message = message.or_else(|| describe_failed_route_check(status));
             return message
                 .map(Fault::standby_unfit)
                 .or_else(|| status.dns.fault.clone())
@@ -89,7 +89,7 @@ pub(crate) fn local_ticket_fault(
                 (Cause::NotRunning, failed),
                 (Cause::Unreachable, unreachable),
                 (Cause::PathLost, status.routes.iter().find_map(describe_down_routers)),
-                (Cause::PathLost, failed_route_check(status)),
+                (Cause::PathLost, describe_failed_route_check(status)),
             ];
             match worst_first.into_iter().find_map(|(cause, message)| Some((cause, message?))) {
                 Some(worst) => worst,
@@ -131,18 +131,21 @@ pub(crate) fn is_site_fit(
 }
 
 /// Leaves out the faults of the whole site, which the reconciler reports.
-fn failed_route_check(status: &LocalTicketStatus) -> Option<String> {
+fn describe_failed_route_check(status: &LocalTicketStatus) -> Option<String> {
     let mut failures = status.routes.iter().flat_map(|r| &r.checks).filter_map(Check::failure);
-    failures.find(|finding| finding.cause == Cause::PathLost).map(|finding| finding.text.clone())
+    failures
+        .find(|f| matches!(f.cause, Cause::PathLost | Cause::ProbeFailed))
+        .map(|finding| finding.text.clone())
 }
 
-/// Returns `None` as long as one router session is up, unless no router gets the route.
+/// Returns `None` as long as one router session is up, unless no router gets the route. Also
+/// returns `None` if a routing daemon has only failed to answer, because its sessions may be up.
 fn route_failure_reason(route: &RouteView) -> Option<String> {
+    let mut failures = route.checks.iter().filter_map(Check::failure);
     if route.peers.iter().any(|peer| peer.up) {
-        let mut failures = route.checks.iter().filter_map(Check::failure);
         return failures.find(|f| f.cause == Cause::Unreachable).map(|f| f.text.clone());
     }
-    let failed_check = || route.checks.iter().find_map(Check::failure).map(|f| f.text.clone());
+    let failed_check = || failures.find(|f| f.cause != Cause::ProbeFailed).map(|f| f.text.clone());
     describe_down_routers(route).or_else(failed_check)
 }
 

@@ -89,8 +89,8 @@ pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// While the configured lease timing differs from the ledger's, the agent tries this often to write
 /// it to the ledger.
 pub(crate) const LEASE_TIMING_SYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// Bounds the blocking threads that probes occupy.
-pub const MAX_CONCURRENT_PROBES: usize = 32;
+/// Bounds the blocking threads of probes. Probes by name and by address each have this many.
+pub const MAX_CONCURRENT_PROBES: usize = 16;
 /// The delay doubles with each failed start.
 pub const MIN_START_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Caps the retry delay, so that a repaired service restarts within this time without an operator.

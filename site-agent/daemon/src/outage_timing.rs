@@ -23,6 +23,14 @@ pub(crate) fn probe_timing(ticket: &TicketConfig, probe: &ProbeConfig) -> ProbeT
     }
 }
 
+/// Returns true if standbys may not run the probe. They may have an address that Tierce does not
+/// set themselves, and would then only ask their own closed gate.
+pub(crate) fn is_holder_only(ticket: &TicketConfig, probe: &ProbeConfig) -> bool {
+    let mut unmanaged = ticket.addresses.iter().filter(|address| address.interface.is_none());
+    probe.from == ProbingSites::Holder
+        || unmanaged.any(|address| probe.url.host().parse() == Ok(address.ip))
+}
+
 /// The longest time between a fault and the result of a handler that finds it.
 fn handler_period(ticket: &TicketConfig) -> Option<Duration> {
     let periods = ticket.gates.iter().map(|gate| {
@@ -72,7 +80,7 @@ pub(crate) fn handover_bounds(
         if probe.from != ProbingSites::Standbys {
             add("probe", time);
         }
-        if probe.from != ProbingSites::Holder && ticket.move_on_remote_probes == Some(true) {
+        if !is_holder_only(ticket, probe) && ticket.move_on_remote_probes == Some(true) {
             add("remote-probes", time);
         }
     }

@@ -224,6 +224,11 @@ fn reload_changes_endpoints_without_restart_or_flap() {
         let started_at = || std::fs::metadata(fixture.path("a.state")).unwrap().modified().unwrap();
         let first_start = started_at();
 
+        // A typing error in the only router waits for the next start.
+        let mistyped = one_router.clone().map(|table| table.replace("10.1.0.254", "10.1.0.253"));
+        reload(&fixture, &site, &mistyped).await;
+        assert!(site.handle.view().await.tickets["web"].has_pending_settings);
+
         let keys = format!("prefix = ['{old}', '{new}']\ncommunities = ['65000:1']");
         let mut tables = vec![
             address_table("192.0.2.10", ""),
@@ -240,11 +245,14 @@ fn reload_changes_endpoints_without_restart_or_flap() {
         assert_eq!(router.session_history("uplink1", "10.1.0.254"), history);
 
         // A mistake leaves everything as it is.
+        run_shell("ip address add 192.0.2.14/32 dev eth1");
+        tables.insert(2, address_table("192.0.2.14", ""));
         tables[0] = address_table("192.0.2.12", "");
         tables[1] = address_table("192.0.2.13", "").replace("eth1", "eth9");
         reload(&fixture, &site, &tables).await;
         wait_for_finding(&site, "keeps its old addresses").await;
         assert!(has_address(old) && has_address(new) && !has_address("192.0.2.12/32"));
+        assert!(has_address("192.0.2.14/32"), "the system's own address stays");
         assert!(!gate_rules().contains("192.0.2.12") && !gate_rules().contains("192.0.2.13"));
         assert_eq!(router.session_history("uplink1", "10.1.0.254"), history);
 

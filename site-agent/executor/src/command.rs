@@ -54,7 +54,9 @@ pub(crate) fn build_action_command(
         reset_umask_and_priorities(&mut command, action);
     }
     let membership = RegistryMembership::new(settings, spec);
-    if matches!(action, Action::Start | Action::Promote | Action::MigrateFrom)
+    // A reload can open a gate or add an address, as a start does.
+    let is_reload = matches!(action, Action::Reload | Action::LegacyReload);
+    if (is_reload || matches!(action, Action::Start | Action::Promote | Action::MigrateFrom))
         && membership.can_enroll()
         && !context.is_run_by_operator
     {

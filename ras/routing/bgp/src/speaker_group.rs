@@ -113,7 +113,7 @@ impl SpeakerGroup {
     /// # Errors
     ///
     /// Fails like `withdraw`.
-    pub fn hand_over(&self, prefix: IpNet, successors: &[&Self]) -> Result<(), BgpError> {
+    pub fn release_prefix(&self, prefix: IpNet, successors: &[&Self]) -> Result<(), BgpError> {
         let is_abandoned = |speaker: &&SpeakerHandle| {
             let mut heirs = successors.iter().flat_map(|group| group.carriers(prefix));
             !heirs.any(|heir| heir.shares_session_with(speaker))

@@ -135,6 +135,8 @@ pub enum PreflightCheck {
     GracefulRestart,
     /// The outbound filter accepts the prefix.
     ExportPolicy,
+    /// The outbound filter passes the term on as the route's metric.
+    Metric,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -8,6 +8,7 @@ use tierce_tests::wait::wait_for;
 
 use super::drill::{FakeHttpService, start_cluster_with, wait_for_preflight};
 use super::loopback::{LoopbackCluster, WAIT_TIMEOUT};
+use super::support::run_tierce_at;
 
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
@@ -51,9 +52,14 @@ fn assert_stays_at(cluster: &LoopbackCluster, site: &str) {
 fn probe_that_fails_everywhere_moves_the_ticket_once() {
     let (service, table) = start_service();
     let cluster = start_automatic_cluster(&table);
-    wait_for("an answer", WAIT_TIMEOUT, || {
-        show_ticket(&cluster)["probes"][0]["state"] == "answers"
-    });
+    // A site trusts a probe only after it has seen an answer.
+    for socket in [&cluster.paris_socket, &cluster.rome_socket] {
+        wait_for("an answer", WAIT_TIMEOUT, || {
+            let output = run_tierce_at(socket, &["-o", "json", "tickets", "show", "web"]);
+            let ticket: Value = output.assert_success().parse_json();
+            ticket["probes"][0]["state"] == "answers"
+        });
+    }
     assert_eq!(show_ticket(&cluster)["handover_bounds_ms"]["probe"], 10_000);
     service.set_healthy(false);
     wait_for_worst_finding(

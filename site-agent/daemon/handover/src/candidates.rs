@@ -23,7 +23,7 @@ pub struct HandoverContext {
     pub in_maintenance: bool,
     /// The sites that lack a part of the service. An empty start would count as a success there,
     /// and then no site would retry the service.
-    pub unequipped_sites: Vec<MemberName>,
+    pub sites_lacking_resources: Vec<MemberName>,
 }
 
 pub fn may_move_automatically(ticket: &Ticket) -> bool {
@@ -82,18 +82,24 @@ pub fn collect_handover_inputs(
             if may_move_automatically(ticket) {
                 sites.extend(ticket.ranked_sites(&voting_sites));
             }
-            sites.retain(|site| !context.unequipped_sites.contains(site));
+            sites.retain(|site| !context.sites_lacking_resources.contains(site));
         }
         (Some(handover), true) => sites.push(handover.to.as_ref()?),
         _ => return None,
     }
     sites.retain(|s| *s != local_site && member.eligible_session_at(now, ticket.id, s).is_ok());
     // A move waits for a copy that lags, but a stuck or lost primary cannot send it the rest (O2).
-    if matches!(cause, HandoverCause::StoreStuck | HandoverCause::NodeLost) && ticket.data.is_some()
+    if matches!(cause, HandoverCause::StoreStuck | HandoverCause::FencingFailed)
+        && ticket.data.is_some()
     {
         sites.retain(|site| ticket.takeover_loss_at_site(site, &voting_sites).is_ok());
     }
     let last = context.last_handover;
+    // Only a forced revoke can end this kind of handover. So it must be recognized even if the
+    // agent has restarted, or has missed the outcome of its request.
+    let is_for_lost_node = handover.as_ref().is_some_and(|handover| {
+        handover.note.starts_with(&HandoverCause::FencingFailed.note_prefix(local_site))
+    });
     let rate = |site: &MemberName| (site.clone(), site_fitness(registry, ticket, site));
     Some(HandoverInputs {
         cause,
@@ -101,7 +107,8 @@ pub fn collect_handover_inputs(
         may_move_automatically: may_move_automatically(ticket),
         in_maintenance: context.in_maintenance,
         is_backing_off: last.is_some_and(|last| !last.remaining_backoff(now.holder).is_zero()),
-        is_requested_by_this_site: last.is_some_and(|last| last.ending_term == Some(term)),
+        is_requested_by_this_site: is_for_lost_node
+            || last.is_some_and(|last| last.ending_term == Some(term)),
         regrant_condition: ticket.policy.regrant,
         stops_on_lease_expiry: context.stops_on_lease_expiry,
     })

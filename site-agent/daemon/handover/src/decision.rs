@@ -22,8 +22,11 @@ pub enum HandoverCause {
     CrashLoop,
     #[error("its clients are cut off")]
     Unreachable,
+    /// A session is up, but the routing daemon does not export the route. No standby can see that.
+    #[error("no router gets its route")]
+    RouteNotExported,
     #[error("its probe fails")]
-    ProbeFailed,
+    HolderProbeFailed,
     #[error("the probes of all other sites fail")]
     RemoteProbesFailed,
     #[error("its gate handler fails")]
@@ -33,13 +36,20 @@ pub enum HandoverCause {
     NoUsableNode,
     /// The service was on a node that is lost, and the fencing of that node has failed.
     #[error("its node cannot be fenced")]
-    NodeLost,
+    FencingFailed,
     #[error("its resources did not stop")]
     StopFailed,
     #[error("the disk is stalled")]
     DiskStalled,
     #[error("its database is stuck")]
     StoreStuck,
+}
+
+impl HandoverCause {
+    /// The beginning of the ledger's note for a handover that `site` asks for.
+    pub fn note_prefix(self, site: &MemberName) -> String {
+        format!("{self} at {site}: ")
+    }
 }
 
 /// A site's suitability for a ticket, according to its reports. The best sorts first.
@@ -102,11 +112,12 @@ pub fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
         HandoverCause::StartFailed | HandoverCause::CrashLoop => is_fit || has_waited,
         HandoverCause::StoreStuck | HandoverCause::NoUsableNode => has_waited,
         // A lost node cannot confirm its stop. A move that cannot be forced would never end.
-        HandoverCause::NodeLost => is_fit && has_waited && may_force,
+        HandoverCause::FencingFailed => is_fit && has_waited && may_force,
         // The service still runs here, and answers as soon as the fault ends. So it does not move
         // to a site where it has failed before.
         HandoverCause::Unreachable
-        | HandoverCause::ProbeFailed
+        | HandoverCause::RouteNotExported
+        | HandoverCause::HolderProbeFailed
         | HandoverCause::RemoteProbesFailed
         | HandoverCause::HandlerFailed
         | HandoverCause::DiskStalled => is_fit && has_waited,
@@ -155,7 +166,7 @@ impl LastHandover {
 #[cfg(test)]
 mod tests {
     use super::HandoverCause::{
-        CrashLoop, DiskStalled, NoUsableNode, NodeLost, StartFailed, StopFailed, Unreachable,
+        CrashLoop, DiskStalled, FencingFailed, NoUsableNode, StartFailed, StopFailed, Unreachable,
     };
     use super::HandoverDecision::{ForcedRevoke, Move, Stay};
     use super::SiteFitness::{FailedBefore, Fit, Unfit};
@@ -196,7 +207,7 @@ mod tests {
             (Unreachable, &[FailedBefore], false, Stay),
             (Unreachable, &[Fit], true, Stay),
             (NoUsableNode, &[FailedBefore], false, Move(site_name(0))),
-            (NodeLost, &[Fit], false, Move(site_name(0))),
+            (FencingFailed, &[Fit], false, Move(site_name(0))),
             (DiskStalled, &[Unfit, Fit], false, Move(site_name(1))),
             (DiskStalled, &[FailedBefore, Unfit], false, Stay),
             (DiskStalled, &[Fit], true, Stay),
@@ -217,7 +228,7 @@ mod tests {
             ..handover_inputs(StopFailed, &[Fit])
         };
         assert_eq!(decide_handover(&operators_move), Stay);
-        for cause in [StopFailed, NodeLost] {
+        for cause in [StopFailed, FencingFailed] {
             let base = || handover_inputs(cause, &[Fit]);
             for inputs in [
                 HandoverInputs { may_move_automatically: false, ..base() },

@@ -36,6 +36,7 @@ pub struct OutageObservation {
 #[derive(Clone, Copy, Debug)]
 struct UnresolvedOutage {
     term: Term,
+    cause: HandoverCause,
     has_ticket_left: bool,
     /// Since when the next holder has had no fault.
     recovered_since: Option<HolderTime>,
@@ -86,8 +87,12 @@ impl OutageTracker {
         };
         if handover.is_some() {
             // A lost node never confirms its stop, so the stop's timeout need not run out.
-            let cause = local_cause.filter(|c| *c == HandoverCause::NodeLost && may_decide)?;
-            return self.report(now, cause, decide_handover(&collect(HandoverCause::StopFailed)?));
+            let cause = local_cause.filter(|c| *c == HandoverCause::FencingFailed && may_decide)?;
+            return self.record_decision(
+                now,
+                cause,
+                decide_handover(&collect(HandoverCause::StopFailed)?),
+            );
         }
         self.unresolved.take_if(|outage| may_decide || outage.term != term);
         let cause = local_cause.or_else(|| {
@@ -104,11 +109,15 @@ impl OutageTracker {
         // A move that has broken the service is undone without a backoff. The unresolved outage
         // then keeps the ticket from coming back.
         inputs.is_backing_off &= !observation.is_start_unconfirmed;
-        let decision = self.report(now, cause, decide_handover(&inputs))?;
+        let decision = self.record_decision(now, cause, decide_handover(&inputs))?;
         // A standby checks its own interfaces and routers, so it reports the end of their fault.
         if cause != HandoverCause::Unreachable || observation.is_start_unconfirmed {
-            self.unresolved =
-                Some(UnresolvedOutage { term, has_ticket_left: false, recovered_since: None });
+            self.unresolved = Some(UnresolvedOutage {
+                term,
+                cause,
+                has_ticket_left: false,
+                recovered_since: None,
+            });
         }
         Some(decision)
     }
@@ -131,7 +140,7 @@ impl OutageTracker {
             && self.decided_at.is_none_or(|at| self.observed_at >= at + HANDOVER_RETRY_INTERVAL)
     }
 
-    fn report(
+    fn record_decision(
         &mut self,
         now: ClockReadings,
         cause: HandoverCause,
@@ -152,10 +161,15 @@ impl OutageTracker {
     ) {
         let Some(outage) = &mut self.unresolved else { return };
         outage.has_ticket_left = true;
+        // A failure that would move no ticket must not keep this site out for ever. A failed
+        // handler is published like a doubtful probe.
+        let is_handler_in_doubt = outage.cause == HandoverCause::HandlerFailed;
+        let counts = |failure: &Fault| failure.cuts_off_clients() || is_handler_in_doubt;
         let is_served = ticket.holder().is_some_and(|grant| {
-            let mut sites = registry.open_sessions().map(|(_, session)| &session.site);
             ticket.reported_fault(grant.site).is_none_or(|fault| fault.cause == Cause::PathLost)
-                && sites.all(|site| ticket.reported_probe_failure(site).is_none())
+                && !ticket.reported_probe_failure(grant.site).is_some_and(counts)
+                && !(observation.moves_on_remote_probes
+                    && all_standbys_fail(registry, ticket, grant.site))
         });
         outage.recovered_since = is_served.then(|| outage.recovered_since.unwrap_or(now));
         let has_recovered =

@@ -56,33 +56,36 @@ pub enum ProbeOutcome {
     Unknown(String),
 }
 
-/// Follows one probe at one site. A failure needs two intervals to begin and two answers to end,
-/// and keeps its first reason. So an unsteady service causes few ledger entries.
+/// Follows one probe at one site. A failure needs two intervals to begin or to change its cause,
+/// and two answers to end. It keeps its first reason. So an unsteady service causes few ledger
+/// entries.
 #[derive(Clone, Debug)]
 pub struct ProbeMonitor {
     timing: ProbeTiming,
-    /// The probe was added while the service already ran under this term.
-    initial_term: Term,
     term: Term,
+    has_ever_answered: bool,
     has_answered_in_term: bool,
     /// The first attempt since the start of the service, until one attempt has succeeded.
     unanswered_since: Option<HolderTime>,
     is_paused: bool,
     failing_since: Option<HolderTime>,
+    /// The cause of the last failed attempts, and the start of the first of them.
+    latest_cause: Option<(Cause, HolderTime)>,
     failure: Option<Fault>,
 }
 
 impl ProbeMonitor {
-    /// `current_term` is the ticket's last term, or the default if the ticket is new.
-    pub fn new(timing: ProbeTiming, current_term: Term) -> Self {
+    /// `answered_term` is a term in which an earlier agent at this site has seen an answer.
+    pub fn new(timing: ProbeTiming, answered_term: Option<Term>) -> Self {
         Self {
             timing,
-            initial_term: current_term,
-            term: current_term,
-            has_answered_in_term: false,
+            term: answered_term.unwrap_or_default(),
+            has_ever_answered: answered_term.is_some(),
+            has_answered_in_term: answered_term.is_some(),
             unanswered_since: None,
             is_paused: true,
             failing_since: None,
+            latest_cause: None,
             failure: None,
         }
     }
@@ -109,6 +112,7 @@ impl ProbeMonitor {
         let (cause, reason) = match outcome {
             ProbeOutcome::Answered => {
                 (self.has_answered_in_term, self.unanswered_since) = (true, None);
+                (self.has_ever_answered, self.latest_cause) = (true, None);
                 if self.failing_since.take().is_none() {
                     self.failure = None;
                 }
@@ -121,9 +125,12 @@ impl ProbeMonitor {
         };
         // The margin keeps a third attempt from missing the two intervals by a timer's jitter.
         let threshold = self.timing.interval * 19 / 10;
+        self.latest_cause.take_if(|(previous, _)| *previous != cause);
+        let is_cause_steady =
+            now >= self.latest_cause.get_or_insert((cause, started_at)).1 + threshold;
         if now >= *self.failing_since.get_or_insert(started_at) + threshold
             && self.unanswered_since.is_none_or(|at| now >= at + self.timing.start_grace())
-            && self.failure.as_ref().is_none_or(|failure| failure.cause != cause)
+            && self.failure.as_ref().is_none_or(|failure| failure.cause != cause && is_cause_steady)
         {
             self.failure = Some(Fault::new(term, cause, reason));
         }
@@ -138,8 +145,7 @@ impl ProbeMonitor {
     /// Until it has seen an answer, a new probe may have a typing error, and a name may still
     /// lead to the previous holder.
     fn is_trusted(&self) -> bool {
-        self.has_answered_in_term
-            || self.term != self.initial_term && self.timing.name_ttl.is_none()
+        self.has_answered_in_term || self.has_ever_answered && self.timing.name_ttl.is_none()
     }
 }
 
@@ -150,10 +156,14 @@ mod tests {
     /// Makes one attempt every 2 s. In `script`, `+` answers, `-` fails, `?` is unknown, `|` is a
     /// pause and `>` a new term. Returns the report after each: `U`nreachable, `p`robe failed, `.`.
     fn run(name_ttl: Option<Duration>, script: &str) -> String {
+        run_after(None, name_ttl, script)
+    }
+
+    fn run_after(answered_term: Option<Term>, name_ttl: Option<Duration>, script: &str) -> String {
         let interval = Duration::from_secs(2);
         let timing = ProbeTiming { interval, timeout: interval, name_ttl };
         let (mut term, mut now) = (Term(1), HolderTime::default());
-        let mut monitor = ProbeMonitor::new(timing, term);
+        let mut monitor = ProbeMonitor::new(timing, answered_term);
         let step = |symbol| {
             now = now + interval;
             let mut record = |outcome| monitor.record((now, now), term, outcome);
@@ -175,6 +185,16 @@ mod tests {
     }
 
     #[test]
+    fn change_of_cause_needs_three_attempts() {
+        assert_eq!(run(None, "+---?-?-???"), "...UUUUUUUp");
+    }
+
+    #[test]
+    fn restarted_agent_trusts_a_probe_that_its_predecessor_trusted() {
+        assert_eq!(run_after(Some(Term(1)), None, "------"), ".....U");
+    }
+
+    #[test]
     fn start_and_restart_have_a_grace() {
         assert_eq!(run(None, "+>------|------"), ".......U......U");
     }
@@ -182,6 +202,7 @@ mod tests {
     #[test]
     fn doubtful_failures_are_only_findings() {
         assert_eq!(run(None, "------"), ".....p", "a new probe");
+        assert_eq!(run(None, "->------"), ".......p", "a probe that has never answered");
         assert_eq!(run(None, "+???"), "...p", "a dead resolver");
         let ttl = Some(Duration::from_secs(4));
         assert_eq!(run(ttl, "+>--------++---"), ".........pp...U", "a name that has not followed");

@@ -7,6 +7,7 @@
 //!
 //! The configured lease timing is written to the ledger once all sites have the same configuration.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,7 +33,7 @@ use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::report::build_redactor;
-use crate::runner::LocalTicketStatus;
+use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::AgentContext;
 
 /// Settings of the configuration file that are missing or different in the ledger.
@@ -186,9 +187,8 @@ impl Agent {
         // over a reconfiguration, so a later start could otherwise use the old settings.
         let runs = self.shared.runner.view().await.tickets;
         self.freeze_policy_tickets = new.tickets_with_freeze_policy();
-        let pending =
-            runs.into_iter().filter(|(_, run)| run.is_active() && run.has_pending_settings);
-        let pending: Vec<String> = pending.map(|(name, _)| name).collect();
+        let pending = tickets_with_old_settings(&runs);
+        let endpoint_error = runs.into_values().find_map(|run| run.endpoint_reload_error);
         let (applied, changed): (Vec<_>, Vec<_>) = old
             .changed_tickets(&new)
             .into_iter()
@@ -214,7 +214,9 @@ impl Agent {
         self.retry_blocked_tickets(|_, _| true);
         if let Err(e) = new.save_reloaded_runtime_copy(&pending) {
             tracing::warn!("cannot save the active configuration: {e}");
+            messages.push(format!("the guard's copy of the file is not up to date: {e}"));
         }
+        self.tickets_with_old_settings = pending;
         let saved = new.clone();
         write_in_background(move || {
             crate::authority::withdraw_stale_invitations(&saved);
@@ -244,7 +246,25 @@ impl Agent {
         });
         // This comes last, because other events see the configuration while it waits.
         messages.push(self.reload_certificate(&tenant).await);
-        Ok(format!("the configuration was reloaded; {}", messages.join("; ")))
+        match endpoint_error {
+            Some(reason) => Err(ReloadError::EndpointsNotApplied(reason)),
+            None => Ok(format!("the configuration was reloaded; {}", messages.join("; "))),
+        }
+    }
+
+    /// Removes retired addresses and routes from the guard's copy of the file. An emergency stop
+    /// would otherwise take down an address that may have a new owner.
+    pub(super) async fn refresh_runtime_copy(&mut self) {
+        if self.tickets_with_old_settings.is_empty() {
+            return;
+        }
+        let pending = tickets_with_old_settings(&self.shared.runner.view().await.tickets);
+        if pending != self.tickets_with_old_settings {
+            if let Err(e) = self.shared.config().save_reloaded_runtime_copy(&pending) {
+                tracing::warn!("cannot save the active configuration: {e}");
+            }
+            self.tickets_with_old_settings = pending;
+        }
     }
 
     /// Returns the outcome for the operator. A slow read goes on in the background.
@@ -260,6 +280,13 @@ impl Agent {
             Err(_) => "the certificate is not reloaded yet: the disk is slow".to_owned(),
         }
     }
+}
+
+/// Returns the tickets whose endpoints may still be open with the settings from before a reload.
+fn tickets_with_old_settings(runs: &BTreeMap<String, LocalTicketStatus>) -> Vec<String> {
+    let may_be_open = |run: &LocalTicketStatus| run.is_active() || run.phase == RunPhase::Failed;
+    let pending = runs.iter().filter(|(_, run)| run.has_pending_settings && may_be_open(run));
+    pending.map(|(name, _)| name.clone()).collect()
 }
 
 /// Returns a finding if reloading from `old` to `new` would newly leave resources of `ticket`

@@ -128,6 +128,8 @@ struct Agent {
     move_source_sites: BTreeMap<TicketId, MemberName>,
     /// The tickets that the runner would start with loss policy freeze.
     freeze_policy_tickets: BTreeSet<String>,
+    /// The tickets whose endpoints from before a reload are still in the guard's copy of the file.
+    tickets_with_old_settings: Vec<String>,
     /// Run commands that were withheld from the runner, because agent.toml has loss policy freeze
     /// and the ledger does not. They are retried later.
     refused_starts: BTreeMap<TicketId, Term>,
@@ -323,6 +325,7 @@ impl Agent {
             grants_awaiting_start_report: BTreeMap::new(),
             move_source_sites: BTreeMap::new(),
             freeze_policy_tickets: config.tickets_with_freeze_policy(),
+            tickets_with_old_settings: Vec::new(),
             refused_starts: BTreeMap::new(),
             next_runner_sync_at: Some(Instant::now()),
             last_runner_sync_duration: Duration::ZERO,
@@ -413,6 +416,7 @@ impl Agent {
                     if self.next_runner_sync_at.is_some() => self.sync_runner_with_ledger().await,
                 _ = tick.tick() => {
                     self.feed_systemd_watchdog();
+                    self.refresh_runtime_copy().await;
                     if let Some(shutdown) = self.handle_tick().await {
                         return shutdown;
                     }

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tierce_cluster::observation::tickets::DeadEnd;
+use tierce_api::check::Check;
+use tierce_cluster::observation::tickets::UnrecoverableReason;
 use tierce_config::Config;
 use tierce_handover::{HandoverCause, HandoverContext, OutageObservation, OutageTracker};
 use tierce_ticket::finding::Cause;
@@ -173,6 +174,11 @@ fn describe_failed_handler(status: &LocalTicketStatus) -> Option<String> {
     status.failed_handler.as_ref().map(|name| format!("the gate handler {name} fails"))
 }
 
+fn has_unexported_route(status: &LocalTicketStatus) -> bool {
+    let mut failures = status.routes.iter().flat_map(|r| &r.checks).filter_map(Check::failure);
+    failures.any(|finding| finding.cause == Cause::Unreachable)
+}
+
 /// Returns why this site cannot serve, with the details for the operator.
 fn find_outage(
     status: Option<&LocalTicketStatus>,
@@ -180,9 +186,12 @@ fn find_outage(
     is_start_unconfirmed: bool,
 ) -> Option<((Term, HandoverCause), String)> {
     let status = status?;
-    let cause = match (status.dead_end, fault.map(|fault| fault.cause)) {
-        (Some(DeadEnd::NoUsableNode), _) => Some(HandoverCause::NoUsableNode),
-        (Some(DeadEnd::FencingFailed), _) => Some(HandoverCause::NodeLost),
+    let cause = match (status.unrecoverable_reason, fault.map(|fault| fault.cause)) {
+        (Some(UnrecoverableReason::NoUsableNode), _) => Some(HandoverCause::NoUsableNode),
+        (Some(UnrecoverableReason::FencingFailed), _) => Some(HandoverCause::FencingFailed),
+        (_, Some(Cause::Unreachable)) if has_unexported_route(status) => {
+            Some(HandoverCause::RouteNotExported)
+        }
         (_, Some(Cause::Unreachable)) => Some(HandoverCause::Unreachable),
         (_, Some(Cause::StandbyUnfit)) if !status.is_active() => Some(HandoverCause::Unreachable),
         // Once the name points here, a move would only need another update.
@@ -198,7 +207,7 @@ fn find_outage(
         probe_failure.filter(|f| f.cuts_off_clients() && f.term() == Some(status.term));
     let (cause, reason) = cause
         .map(|cause| (cause, fault.map(reason).unwrap_or_default()))
-        .or_else(|| Some((HandoverCause::ProbeFailed, reason(probe_failure?))))
+        .or_else(|| Some((HandoverCause::HolderProbeFailed, reason(probe_failure?))))
         .or_else(|| Some((HandoverCause::HandlerFailed, describe_failed_handler(status)?)))?;
     Some(((status.term, cause), reason))
 }

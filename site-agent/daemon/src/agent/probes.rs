@@ -61,16 +61,33 @@ struct ProbedGrant {
     is_local: bool,
 }
 
-/// Also returns the ticket's last term.
-async fn read_grant(shared: &AgentContext, name: &TicketName) -> (Term, Option<ProbedGrant>) {
+async fn read_grant(shared: &AgentContext, name: &TicketName) -> Option<ProbedGrant> {
     let name = name.clone();
     let read = shared.member.inspect(move |member, _| {
         let ticket = member.registry()?.ticket_by_name(&name)?;
-        let grant = probed_grant(ticket)
-            .map(|(site, term)| ProbedGrant { term, is_local: *site == member.settings().name });
-        Some((ticket.last_term, grant))
+        let (site, term) = probed_grant(ticket)?;
+        Some(ProbedGrant { term, is_local: *site == member.settings().name })
     });
-    read.await.flatten().unwrap_or_default()
+    read.await.flatten()
+}
+
+fn failure_prefix(probe: &Probe) -> String {
+    format!("the probe {} fails: ", probe.url.origin())
+}
+
+/// A conclusive failure in the ledger shows that the probe had answered before the agent restarted.
+async fn read_answered_term(
+    shared: &AgentContext,
+    name: &TicketName,
+    probe: &Probe,
+) -> Option<Term> {
+    let (name, prefix) = (name.clone(), failure_prefix(probe));
+    let read = shared.member.inspect(move |member, _| {
+        let ticket = member.registry()?.ticket_by_name(&name)?;
+        let failure = ticket.records.get(&member.settings().name)?.probe_failure.as_ref()?;
+        failure.term().filter(|_| failure.cuts_off_clients() && failure.reason.starts_with(&prefix))
+    });
+    read.await.flatten()
 }
 
 async fn run_probe(
@@ -79,11 +96,11 @@ async fn run_probe(
     (config, timing): (ProbeConfig, ProbeTiming),
 ) {
     let Ok(name) = key.0.parse::<TicketName>() else { return };
-    let mut monitor = ProbeMonitor::new(timing, read_grant(&shared, &name).await.0);
     let probe = config.to_probe();
+    let mut monitor = ProbeMonitor::new(timing, read_answered_term(&shared, &name, &probe).await);
     loop {
         let next_attempt_at = Instant::now() + timing.interval;
-        let attempt = match (read_grant(&shared, &name).await.1, config.from) {
+        let attempt = match (read_grant(&shared, &name).await, config.from) {
             (None, _) => Err("waits for the service"),
             (Some(grant), ProbingSites::Holder) if !grant.is_local => {
                 Err("runs only at the holder")
@@ -118,14 +135,17 @@ async fn attempt_probe(
 ) -> Result<String, &'static str> {
     // Lookups and HTTP requests use the pool of blocking threads, which the runner needs too.
     static PERMITS: Semaphore = Semaphore::const_new(MAX_CONCURRENT_PROBES);
-    let _permit = PERMITS.acquire().await;
+    // A dead resolver may block its permits for long, so probes by address have their own.
+    static NAME_PERMITS: Semaphore = Semaphore::const_new(MAX_CONCURRENT_PROBES);
+    let permits = if probe.url.has_host_name() { &NAME_PERMITS } else { &PERMITS };
+    let _permit = permits.acquire().await;
     let started_at = clock::now();
     let result = match resolve_for_site(probe, grant.is_local).await {
         Ok(addresses) if addresses.is_empty() => return Err("this standby has the address itself"),
         Ok(addresses) => probe.request(&addresses).await,
         Err(error) => Err(error),
     };
-    let reason = |error| format!("the probe {} fails: {error}", probe.url.origin());
+    let reason = |error| format!("{}{error}", failure_prefix(probe));
     let outcome = match &result {
         Ok(()) => ProbeOutcome::Answered,
         Err(error) if error.is_conclusive() => ProbeOutcome::Failed(reason(error)),

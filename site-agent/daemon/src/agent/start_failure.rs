@@ -20,7 +20,7 @@ use tierce_ticket::registry::Ticket;
 use tierce_ticket::report::StartReport;
 
 use super::Agent;
-use crate::capabilities::{has_unmanaged_resources, unequipped_sites};
+use crate::capabilities::{has_unmanaged_resources, sites_lacking_resources};
 use crate::limits::{MAX_START_RETRY_DELAY, MIN_START_RETRY_DELAY};
 use crate::runner::{self, RunPhase, RunnerCommand};
 use crate::shared::{AgentContext, TicketFailure, format_truncated_note};
@@ -159,7 +159,7 @@ pub(super) async fn try_hand_over(
 pub(super) fn add_site_reports(context: &mut HandoverContext, member: &Member, ticket: &Ticket) {
     let Some(registry) = member.registry() else { return };
     context.in_maintenance = has_unmanaged_resources(registry, ticket, &member.settings().name);
-    context.unequipped_sites = unequipped_sites(registry, ticket);
+    context.sites_lacking_resources = sites_lacking_resources(registry, ticket);
 }
 
 /// Writes `decision` to the ledger, and begins the backoff. `reason` must be redacted.
@@ -171,7 +171,7 @@ pub(super) async fn request_handover(
     decision: HandoverDecision,
 ) {
     let Ok(name) = shared.ticket_name(ticket).parse::<TicketName>() else { return };
-    let note = format_truncated_note(&format!("{cause} at {}: ", shared.member_name), reason, "");
+    let note = format_truncated_note(&cause.note_prefix(&shared.member_name), reason, "");
     let (alarm, to, force) = match decision {
         HandoverDecision::Stay => return,
         HandoverDecision::Move(to) => (format!("{name} is handed over to {to}"), to, false),

@@ -109,4 +109,7 @@ pub(crate) enum ReloadError {
     MemberBusy,
     #[error("the member is busy; try again")]
     AddressesNotApplied,
+    /// Unlike the other errors, this one leaves the rest of the new file in force.
+    #[error("{0}")]
+    EndpointsNotApplied(String),
 }

@@ -36,19 +36,27 @@ fn path_lost_finding(text: String) -> Finding {
     Finding::new(Severity::Degraded, Cause::PathLost, text, repair_and_retest_remedy())
 }
 
-fn diagnostic_to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
+/// `all` holds all diagnostics of the route.
+fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
+    let Diagnostic { grade, subject, text } = diagnostic.clone();
     let name = match &subject {
         DiagnosticSubject::Backend => "speaker",
         DiagnosticSubject::Peer(peer) => peer,
-        DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) => "routing daemon",
+        DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) | DiagnosticSubject::Query => {
+            "routing daemon"
+        }
     };
     match grade {
-        _ if super::repair::is_site_fault(&subject) => {
+        _ if super::repair::is_site_fault(diagnostic, all) => {
             Check::bad(name, text, repair_and_retest_remedy())
         }
         _ if subject == DiagnosticSubject::Drift(RouteDrift::Missing) => {
             let remedy = repair_and_retest_remedy();
             let finding = Finding::new(Severity::Critical, Cause::Unreachable, text, remedy);
+            Check::new(name, CheckOutcome::Bad(finding))
+        }
+        _ if subject == DiagnosticSubject::Query => {
+            let finding = Finding { cause: Cause::ProbeFailed, ..path_lost_finding(text) };
             Check::new(name, CheckOutcome::Bad(finding))
         }
         PreflightGrade::Good => Check::good(name, text),
@@ -95,7 +103,11 @@ pub(super) fn route_view(route: &RouteConfig, status: RouteStatus) -> RouteView 
         prefix: route.prefix().to_string(),
         announcer: describe_speaker(route),
         peers: peers.collect(),
-        checks: status.diagnostics.into_iter().map(diagnostic_to_check).collect(),
+        checks: status
+            .diagnostics
+            .iter()
+            .map(|d| diagnostic_to_check(d, &status.diagnostics))
+            .collect(),
     }
 }
 

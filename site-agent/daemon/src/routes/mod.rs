@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_api::control::RouteView;
-use tierce_config::RouteConfig;
+use tierce_config::{BgpConfig, BgpPeerConfig, RouteConfig};
 use tierce_routing::{Advertisement, AnnounceError, Announcer, Backend};
 use tierce_ticket::ids::Term;
 use tokio::task::JoinSet;
@@ -35,6 +35,9 @@ pub(crate) enum RouteUpdateError {
     Announce(#[from] AnnounceError),
     #[error("cannot start the routing thread: {0}")]
     Thread(#[from] std::io::Error),
+    /// Holds the error of the last attempt to start the announcer.
+    #[error("{0}")]
+    NotStarted(String),
 }
 
 /// This node's announcers, keyed by [`RouteConfig::speaker_sharing_key`].
@@ -98,7 +101,7 @@ impl RouteAnnouncers {
             let successors = in_use.iter().filter(|other| other.prefix() == prefix);
             let successors: Vec<_> = successors.filter_map(|other| find(other)).collect();
             if let Some(announcer) = find(route)
-                && let Err(error) = announcer.hand_over(prefix, &successors)
+                && let Err(error) = announcer.release_prefix(prefix, &successors)
             {
                 tracing::warn!(
                     %prefix,
@@ -111,6 +114,21 @@ impl RouteAnnouncers {
             in_use.iter().map(|route| route.speaker_sharing_key()).collect();
         self.announcers.retain(|speaker, _| in_use.contains(speaker));
         self.repair.withdrawn_routes.clear();
+    }
+
+    /// Returns true if a prefix that stays would lose all of its established sessions.
+    pub(crate) fn would_interrupt(&self, old: &[RouteConfig], new: &[RouteConfig]) -> bool {
+        let mut survives_by_prefix = BTreeMap::new();
+        for route in old {
+            let peers = self.route_view(route).peers;
+            for successor in new.iter().filter(|other| other.prefix() == route.prefix()) {
+                for peer in peers.iter().filter(|peer| peer.up) {
+                    *survives_by_prefix.entry(route.prefix()).or_insert(false) |=
+                        keeps_session(route, successor, &peer.name);
+                }
+            }
+        }
+        survives_by_prefix.values().any(|survives| !survives)
     }
 
     /// Returns the last known state of a route.
@@ -144,12 +162,19 @@ impl RouteAnnouncers {
         }
     }
 
-    fn get_or_spawn_announcer(
+    /// Reads a key file only at the first attempt. Later ones are left to the repair, because the
+    /// main loop must not wait for a disk.
+    pub(crate) fn get_or_spawn_announcer(
         &mut self,
         route: &RouteConfig,
     ) -> Result<&Announcer, RouteUpdateError> {
         let key = route.speaker_sharing_key();
         if !self.announcers.contains_key(&key) {
+            if let Some(reason) =
+                self.repair.start_errors.get(&key).filter(|_| route.has_key_file())
+            {
+                return Err(RouteUpdateError::NotStarted(reason.clone()));
+            }
             self.spawn_announcer(&key, route.load_backend_settings()?)?;
         }
         Ok(&self.announcers[&key])
@@ -164,6 +189,7 @@ impl RouteAnnouncers {
         };
         let running: Vec<_> = self.announcers.values().collect();
         let announcer = Announcer::spawn_sharing(backend, &running)?;
+        self.repair.start_errors.remove(key);
         self.announcers.insert(key.to_owned(), announcer);
         Ok(())
     }
@@ -186,6 +212,26 @@ pub(crate) fn spawn_emergency_withdrawals(
         });
     }
     tasks
+}
+
+/// Returns true if `new` goes on using the session that `old` has with the router `peer_name`.
+fn keeps_session(old: &RouteConfig, new: &RouteConfig, peer_name: &str) -> bool {
+    let bgp_session = |bgp: &BgpConfig| {
+        let peer = bgp.peers.iter().find(|peer| peer.address.to_string() == peer_name)?;
+        let peer = BgpPeerConfig { next_hops: Vec::new(), ..peer.clone() };
+        Some((bgp.local_as, bgp.router_id, bgp.hold_time, peer))
+    };
+    match (old, new) {
+        _ if old.speaker_sharing_key() == new.speaker_sharing_key() => true,
+        (RouteConfig::Bgp(old), RouteConfig::Bgp(new)) => {
+            bgp_session(old).is_some_and(|session| Some(session) == bgp_session(new))
+        }
+        (RouteConfig::Router(old), RouteConfig::Router(new)) => {
+            let [old, new] = [old, new].map(|router| router.to_daemon_config().ok());
+            old.zip(new).is_some_and(|(old, new)| old.daemon == new.daemon)
+        }
+        _ => false,
+    }
 }
 
 fn advertisement_without_ticket(route: &RouteConfig) -> Advertisement {

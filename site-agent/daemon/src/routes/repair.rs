@@ -11,7 +11,8 @@ use tierce_api::finding::Finding;
 use tierce_config::RouteConfig;
 use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 use tierce_remedy::{Tierce, remedy};
-use tierce_routing::{Backend, DiagnosticSubject, IpNet, RouteDrift};
+use tierce_routing::{Backend, Diagnostic, DiagnosticSubject, IpNet, PreflightGrade, RouteDrift};
+use tierce_routing_daemons::PreflightCheck;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -100,13 +101,15 @@ impl RouteAnnouncers {
                     if is_stray { RepairSubject::StrayRoute } else { RepairSubject::Route },
                 );
             }
-            let diagnostics = announcer.cached_route_status(prefix).diagnostics.into_iter();
-            faults.extend(diagnostics.filter(|d| is_site_fault(&d.subject)).map(|diagnostic| {
-                Finding::site_fault(
-                    diagnostic.text,
-                    remedy!("repair it, then: {}", Tierce::RouteTest),
-                )
-            }));
+            let diagnostics = announcer.cached_route_status(prefix).diagnostics;
+            faults.extend(diagnostics.iter().filter(|d| is_site_fault(d, &diagnostics)).map(
+                |diagnostic| {
+                    Finding::site_fault(
+                        diagnostic.text.clone(),
+                        remedy!("repair it, then: {}", Tierce::RouteTest),
+                    )
+                },
+            ));
         }
         let state = &mut self.repair;
         state.start_errors.retain(|key, _| routes_to_load.contains_key(key));
@@ -158,8 +161,42 @@ impl RouteAnnouncers {
     }
 }
 
-/// Returns true for a drift despite which this site could serve clients. The other faults of a
-/// route are faults of its ticket.
-pub(super) fn is_site_fault(subject: &DiagnosticSubject) -> bool {
-    matches!(subject, DiagnosticSubject::Drift(RouteDrift::NotWithdrawn | RouteDrift::WrongMetric))
+/// Returns true for a fault despite which this site could serve clients. The other faults of a
+/// route are faults of its ticket. `all` holds all diagnostics of the route.
+pub(super) fn is_site_fault(diagnostic: &Diagnostic, all: &[Diagnostic]) -> bool {
+    use DiagnosticSubject::{Daemon, Drift};
+    use PreflightCheck::{ExportPolicy, GracefulRestart, Metric};
+    let reaches_router = |other: &Diagnostic| match other.subject {
+        Daemon(ExportPolicy) => other.grade != PreflightGrade::Bad,
+        Daemon(Metric) => true,
+        _ => false,
+    };
+    diagnostic.grade == PreflightGrade::Bad
+        && match diagnostic.subject {
+            Drift(RouteDrift::NotWithdrawn | RouteDrift::WrongMetric)
+            | Daemon(GracefulRestart | Metric) => true,
+            Daemon(ExportPolicy) => all.iter().any(reaches_router),
+            _ => false,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_check_that_leaves_no_router_is_a_fault_of_the_ticket() {
+        let diagnostic = |grade, check| Diagnostic {
+            grade,
+            subject: DiagnosticSubject::Daemon(check),
+            text: String::new(),
+        };
+        let bad = |check| diagnostic(PreflightGrade::Bad, check);
+        assert!(is_site_fault(&bad(PreflightCheck::GracefulRestart), &[]));
+        assert!(!is_site_fault(&bad(PreflightCheck::Configuration), &[]));
+        let policy = PreflightCheck::ExportPolicy;
+        let neighbours = [bad(policy), diagnostic(PreflightGrade::Good, policy)];
+        assert!(is_site_fault(&neighbours[0], &neighbours));
+        assert!(!is_site_fault(&neighbours[0], &neighbours[..1]));
+    }
 }

@@ -1,13 +1,13 @@
 //! Applies reloaded addresses, routes and names to a running ticket, without a restart.
 //!
 //! The new endpoints open before the old ones close. If one of them cannot open, the old ones stay
-//! in force, so a mistake in the file causes no outage.
+//! in force, so a mistake in the file causes no outage. For the same reason, a change that would
+//! end all working sessions of a route waits for the next start.
 
 use tierce_api::finding::Finding;
 use tierce_config::AddressConfig;
 use tierce_enforcement::runner::Input;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::RunPhase;
@@ -49,19 +49,20 @@ impl ManagedTicket {
 }
 
 impl Endpoints {
-    /// Opens the endpoints of `new` for a running ticket. Repeating it changes nothing.
-    fn open_reloaded(
-        &mut self,
-        new: &TicketSettings,
-        term: Term,
-        deadline: HolderTime,
-    ) -> Result<(), EndpointError> {
+    /// Finds the mistakes in `new` before any address is set.
+    fn prepare_reloaded(&mut self, new: &TicketSettings) -> Result<(), EndpointError> {
         // Preparing a route would reduce it to a standby's route for a moment.
         let without_routes = TicketSettings { routes: Vec::new(), ..new.clone() };
-        match self.prepare_for_ticket(&without_routes) {
-            Some(reason) => Err(EndpointError::Unavailable(reason)),
-            None => self.open(new, term, Some(deadline)),
+        if let Some(reason) = self.prepare_for_ticket(&without_routes) {
+            return Err(EndpointError::Unavailable(reason));
         }
+        for name in new.addresses.iter().filter_map(|address| address.interface.as_ref()) {
+            self.vip_manager()?.find_link(name)?;
+        }
+        for route in &new.routes {
+            self.route_announcers.get_or_spawn_announcer(route)?;
+        }
+        Ok(())
     }
 
     /// Takes down the addresses of `old` that `new` lacks, or has in another place. An address that
@@ -99,22 +100,35 @@ impl RunnerTask {
         let Some(deadline) = deadline else { return };
         let mut new = current.clone();
         new.copy_endpoints_from(pending);
-        let (is_applicable, term) =
-            (new.has_same_service(pending) && !current.has_same_endpoints(pending), machine.term());
+        let (is_applicable, term) = (
+            new.has_same_components_and_endpoints(pending) && !current.has_same_endpoints(pending),
+            machine.term(),
+        );
+        let would_interrupt =
+            self.endpoints.route_announcers.would_interrupt(&current.routes, &new.routes);
         self.tickets[index].endpoint_reload = EndpointReload::Idle;
         if !is_applicable {
             return;
         }
-        let result = self.endpoints.open_reloaded(&new, term, deadline);
+        if would_interrupt {
+            let message = "the new routes wait for the next start: they keep no working session";
+            return self.log_and_record_warning(index, message);
+        }
+        let prepared = self.endpoints.prepare_reloaded(&new);
+        let may_have_set_addresses = prepared.is_ok();
+        let result = prepared.and_then(|()| self.endpoints.open(&new, term, Some(deadline)));
         let mut retired = match result {
             Ok(()) => std::mem::replace(&mut self.tickets[index].settings, new),
             Err(_) => new,
         };
         let kept = &self.tickets[index].settings;
-        self.endpoints.remove_replaced_addresses(&mut retired, kept);
+        if may_have_set_addresses {
+            self.endpoints.remove_replaced_addresses(&mut retired, kept);
+        }
         // This undoes a failed attempt. Also, the kernel removes an IPv4 address together with the
         // first one of its subnet.
-        if let Err(reason) = self.endpoints.open_reloaded(kept, term, deadline) {
+        let prepared = self.endpoints.prepare_reloaded(kept);
+        if let Err(reason) = prepared.and(self.endpoints.open(kept, term, Some(deadline))) {
             tracing::error!(ticket = kept.name, %reason, "cannot reopen the endpoints");
         }
         self.release_unused_endpoints(&retired);

@@ -214,7 +214,7 @@ impl Endpoints {
         Ok(())
     }
 
-    fn vip_manager(&mut self) -> Result<&mut VipManager, EndpointError> {
+    pub(super) fn vip_manager(&mut self) -> Result<&mut VipManager, EndpointError> {
         match &mut self.vip_manager {
             LazyHandle::Ready(vip) => Ok(vip),
             LazyHandle::Unavailable(reason) => Err(EndpointError::Unavailable(reason.clone())),
@@ -396,7 +396,7 @@ impl Endpoints {
     }
 
     /// Tells the reconciler which of the addresses that Tierce sets would answer at a standby.
-    pub(super) fn watch_ungated_addresses<'a>(
+    pub(super) fn publish_ungated_addresses<'a>(
         &self,
         tickets: impl Iterator<Item = &'a TicketSettings>,
     ) {

@@ -33,6 +33,9 @@ pub const DEFAULT_HANDLER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time for one attempt to write the DNS records; the start does not wait longer for it.
 pub const DNS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A late DNS update that meets a newer term fails the start only within this time. After it, the
+/// service has clients, and the record is only reported.
+pub const DNS_START_CONFIRMATION_TIME: Duration = Duration::from_secs(30);
 /// The time limit for retries and checks at Route 53. It is longer than [`DNS_UPDATE_TIMEOUT`],
 /// because a distant or throttled API may never answer the update's three requests in that time,
 /// and because no start waits for a retry.

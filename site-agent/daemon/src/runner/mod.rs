@@ -63,7 +63,7 @@ use std::time::Duration;
 pub use self::dns::DnsStatus;
 use tierce_api::control::{ResourceView, RouteView};
 use tierce_api::finding::Finding;
-use tierce_cluster::observation::tickets::DeadEnd;
+use tierce_cluster::observation::tickets::UnrecoverableReason;
 use tierce_config::{Config, TicketConfig};
 pub use tierce_enforcement::runner::RunPhase;
 use tierce_executor::protection::ProtectionAssessment;
@@ -234,10 +234,10 @@ pub struct LocalTicketStatus {
     /// The containment of this site's resources, evaluated under the policy in force.
     pub protection_assessment: ProtectionAssessment,
     /// The lease's expiry is certain to terminate all resources. It is evaluated only after a
-    /// failed stop, and at a dead end.
+    /// failed stop, and while `unrecoverable_reason` is set.
     pub stops_on_lease_expiry: bool,
     /// Set if the site's cluster cannot bring the service back by itself.
-    pub dead_end: Option<DeadEnd>,
+    pub unrecoverable_reason: Option<UnrecoverableReason>,
     /// The name of a gate handler whose last run has failed.
     pub failed_handler: Option<String>,
     /// A resource may be running here without a grant: this standby has yet to probe new resources,
@@ -245,6 +245,8 @@ pub struct LocalTicketStatus {
     pub may_run_without_grant: bool,
     /// Reloaded resources or endpoints wait for the next stop.
     pub has_pending_settings: bool,
+    /// Why the last reload has left the old endpoints in force.
+    pub endpoint_reload_error: Option<String>,
     pub routes: Vec<RouteView>,
     pub dns: DnsStatus,
 }

@@ -129,7 +129,7 @@ impl RunnerTask {
             .filter(|index| !self.tickets[*index].settings.addresses.is_empty())
             .filter(|index| {
                 let entry = &self.tickets[*index];
-                entry.state_machine.are_endpoints_open() || entry.is_adopting
+                entry.state_machine.needs_endpoint_renewals() || entry.is_adopting
             })
             .filter_map(|index| Some((index, self.endpoints_shut_at(index)?)))
             .collect();
@@ -401,7 +401,7 @@ impl RunnerTask {
             .plan
             .start_refusal_reason
             .as_deref());
-        let dead_end = self.site_monitor.dead_end(&entry.settings.name);
+        let unrecoverable_reason = self.site_monitor.unrecoverable_reason(&entry.settings.name);
         LocalTicketStatus {
             phase: entry.state_machine.phase(),
             failure_reason: reason.map(str::to_owned),
@@ -421,17 +421,17 @@ impl RunnerTask {
             lacks_guard: self.lacks_guard(index),
             protection_assessment: self.assess_protection(entry),
             stops_on_lease_expiry: (entry.state_machine.phase() == RunPhase::StopFailed
-                || dead_end.is_some())
+                || unrecoverable_reason.is_some())
                 && self.stops_on_lease_expiry(index),
-            dead_end,
+            unrecoverable_reason,
             failed_handler: entry.readiness_checks.failed_handler().map(str::to_owned),
             may_run_without_grant: entry.state_machine.may_be_running_without_ticket()
                 || entry.pending_settings.is_some()
                     && entry.state_machine.phase() == RunPhase::Stopped,
-            has_pending_settings: entry
-                .pending_settings
-                .as_ref()
-                .is_some_and(|new| !new.has_same_service(&entry.configured_settings)),
+            has_pending_settings: entry.pending_settings.as_ref().is_some_and(|new| {
+                !new.has_same_components_and_endpoints(&entry.configured_settings)
+            }),
+            endpoint_reload_error: entry.endpoint_reload_finding().map(|finding| finding.text),
             routes: self.endpoints.route_views(&entry.settings),
             dns: self.dns_names.status(index),
         }

@@ -93,7 +93,7 @@ impl TicketSettings {
     }
 
     /// Compares what runs and how clients reach it, and ignores the times.
-    pub(crate) fn has_same_service(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_components_and_endpoints(&self, other: &Self) -> bool {
         self.components == other.components
             && self.addresses == other.addresses
             && self.dns == other.dns
@@ -317,6 +317,11 @@ mod tests {
     fn dns_name_is_part_of_service() {
         let old = TicketSettings::empty("web");
         let dns = toml::from_str("zone = 'test'\nname = 'web.test'\naddresses = []").unwrap();
-        assert!(!old.has_same_service(&TicketSettings { dns: vec![dns], ..old.clone() }));
+        assert!(
+            !old.has_same_components_and_endpoints(&TicketSettings {
+                dns: vec![dns],
+                ..old.clone()
+            })
+        );
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_cluster::observation::dns::DnsParameters;
 use tierce_cluster::observation::node_log_remedy;
-use tierce_cluster::observation::tickets::DeadEnd;
+use tierce_cluster::observation::tickets::UnrecoverableReason;
 use tierce_config::Config;
 use tierce_enforcement::runner::Input;
 use tierce_executor::inventory::Inventory;
@@ -201,8 +201,12 @@ impl SiteMonitor {
     }
 
     /// Returns `None` also if the last poll has failed.
-    pub(super) fn dead_end(&self, ticket: &str) -> Option<DeadEnd> {
-        self.observation.tickets.get(ticket)?.dead_end.filter(|_| self.poll_error.is_none())
+    pub(super) fn unrecoverable_reason(&self, ticket: &str) -> Option<UnrecoverableReason> {
+        self.observation
+            .tickets
+            .get(ticket)?
+            .unrecoverable_reason
+            .filter(|_| self.poll_error.is_none())
     }
 
     /// How long the cluster may take to stop a ticket's resources. Zero without a cluster.

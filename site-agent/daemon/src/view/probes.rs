@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tierce_api::control::ProbeView;
 use tierce_api::finding::{Cause, Finding, Severity};
-use tierce_config::{ProbeConfig, ProbingSites, SiteKind, TicketConfig};
+use tierce_config::{ProbeConfig, SiteKind, TicketConfig};
 use tierce_handover::{may_move_automatically, probed_grant};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::registry::Ticket;
@@ -12,7 +12,7 @@ use tierce_ticket::registry::Ticket;
 use super::AgentSnapshot;
 use super::findings::ticket_finding;
 use crate::format::saturating_millis;
-use crate::outage_timing::handover_bounds;
+use crate::outage_timing::{handover_bounds, is_holder_only};
 
 impl AgentSnapshot {
     pub(super) fn ticket_config(&self, name: &str) -> Option<&TicketConfig> {
@@ -52,7 +52,7 @@ impl AgentSnapshot {
             ProbeView {
                 url: probe.url.to_string(),
                 ca_file: probe.ca_file.clone(),
-                is_holder_only: probe.from == ProbingSites::Holder,
+                is_holder_only: is_holder_only(ticket, probe),
                 state: status.map_or("has not run yet", |status| &status.state).to_owned(),
             }
         };

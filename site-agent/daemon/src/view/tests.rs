@@ -27,7 +27,7 @@ use tierce_ticket::report::{Fault, NameList, SiteReport, SiteUpdate, StartReport
 use tierce_ticket::time::{ClockReadings, HolderTime};
 
 use super::{AgentSnapshot, LocalAgentState};
-use crate::capabilities::unequipped_sites;
+use crate::capabilities::sites_lacking_resources;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::snapshot::{MemberSnapshot, PeerSnapshot, live_site_findings};
 
@@ -530,7 +530,7 @@ fn site_without_resources_is_no_takeover_candidate() {
         }
         let registry = fixture.snapshot.member_state.registry.as_ref().unwrap();
         let web = registry.ticket(WEB_TICKET).unwrap();
-        assert_eq!(!unequipped_sites(registry, web).contains(&rome), fit, "{at_rome}");
+        assert_eq!(!sites_lacking_resources(registry, web).contains(&rome), fit, "{at_rome}");
         assert_eq!(fixture.snapshot.best_takeover_site(web).is_some(), fit, "{at_rome}");
     }
 }

@@ -303,6 +303,13 @@ impl TicketStateMachine {
         matches!(self.endpoint_state, EndpointState::Open { .. })
     }
 
+    /// Includes endpoints that are still opening. Their gates are open already, and must not shut
+    /// while a name server is slow to answer.
+    pub fn needs_endpoint_renewals(&self) -> bool {
+        self.are_endpoints_open()
+            || self.should_run() && matches!(self.endpoint_state, EndpointState::Opening { .. })
+    }
+
     pub fn phase(&self) -> RunPhase {
         match (&self.goal, self.is_goal_reached, &self.start_error) {
             (RunGoal::Unknown { .. }, ..) => RunPhase::Probing,
@@ -339,12 +346,11 @@ impl TicketStateMachine {
         self.plan = plan;
     }
 
-    /// Adapts the plan to a reload that has added endpoints to the running ticket. The next input
-    /// opens them, and arms the guard if `requires_guard`.
+    /// Adapts the plan to a reload that has opened endpoints for the running ticket. The next input
+    /// arms the guard if `requires_guard`.
     pub fn add_endpoints(&mut self, requires_guard: bool) {
         if !std::mem::replace(&mut self.plan.has_endpoints, true) {
-            // The caller may have opened them already, so a stop must close them.
-            self.endpoint_state = EndpointState::Unknown;
+            self.endpoint_state = EndpointState::Open { term: self.term };
         }
         self.plan.requires_guard |= requires_guard;
     }

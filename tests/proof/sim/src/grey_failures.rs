@@ -89,7 +89,7 @@ impl GreyCluster {
             sees_uplink_down: false,
             notices_uplink_at_secs: 0,
             tracker: OutageTracker::default(),
-            probe: ProbeMonitor::new(PROBE_TIMING, Term::default()),
+            probe: ProbeMonitor::new(PROBE_TIMING, None),
             last_handover: None,
             pending_handover: None,
             is_holder: index == 0,
@@ -191,7 +191,7 @@ impl GreyCluster {
             is_holder && failure.cuts_off_clients() && failure.term() == Some(term)
         });
         let cause = (site.sees_uplink_down.then_some(HandoverCause::Unreachable))
-            .or(has_own_failure.then_some(HandoverCause::ProbeFailed));
+            .or(has_own_failure.then_some(HandoverCause::HolderProbeFailed));
         let observation = OutageObservation {
             outage: cause.map(|cause| (term, cause)),
             delay: HANDOVER_DELAY,

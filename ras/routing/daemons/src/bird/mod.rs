@@ -448,7 +448,7 @@ fn assess_export_policy(
             "add the required export filter (see docs/switchover.md)",
         ),
         Some("ACCEPT") => PreflightAssessment::bad(
-            PreflightCheck::ExportPolicy,
+            PreflightCheck::Metric,
             format!("{name} exports all routes unchanged, without the term as their metric"),
             "add the required export filter (see docs/switchover.md)",
         ),

@@ -48,7 +48,7 @@ pub struct ServiceState {
     /// resource is disabled, on a lost node, awaiting recovery, or being started or stopped.
     pub is_stuck_down: bool,
     /// Set if the ticket is granted, and the site cannot bring its service back by itself.
-    pub dead_end: Option<DeadEnd>,
+    pub unrecoverable_reason: Option<UnrecoverableReason>,
     /// A resource is running that the cluster would not stop for a move.
     pub has_unmanaged_resource: bool,
     /// True if the dependent resources are certain to stop by the end of the lease, because on
@@ -60,7 +60,7 @@ pub struct ServiceState {
 
 /// Why a service stays down at a site, although no operator has stopped it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeadEnd {
+pub enum UnrecoverableReason {
     /// A required resource may run on no node, or its address has no carrier.
     NoUsableNode,
     /// A required resource was on a node that is lost, and the fencing of that node has failed.
@@ -308,33 +308,37 @@ mod tests {
         <!--lrm--></node_state><tickets><ticket_state id='t' granted='true'/></tickets>
         <fencings><!--fencing--></fencings></status></cib>";
 
-    fn dead_end_with(edits: &[(&str, &str)]) -> Option<DeadEnd> {
+    fn unrecoverable_reason_with(edits: &[(&str, &str)]) -> Option<UnrecoverableReason> {
         let text = edits.iter().fold(CIB.to_owned(), |text, (from, to)| text.replace(from, to));
         let (mut doc, now) = (Document::parse(text).unwrap(), Moment::from_epoch_seconds(9, 0));
         let states = service_states_at_tierce_site(&mut doc, &["t".to_owned()], now.unwrap());
-        states.unwrap()["t"].dead_end
+        states.unwrap()["t"].unrecoverable_reason
     }
 
     #[test]
-    fn rule_that_bans_all_nodes_is_a_dead_end_unless_an_operator_has_acted() {
+    fn rule_that_bans_all_nodes_is_unrecoverable_unless_an_operator_has_acted() {
         let ban = (
             "<!--ban-->",
             "<rsc_location id='ping' rsc='web'><rule id='r' score='-INFINITY'>
             <expression id='e' attribute='pingd' operation='not_defined'/></rule></rsc_location>",
         );
-        assert_eq!(dead_end_with(&[]), None);
-        assert_eq!(dead_end_with(&[ban]), Some(DeadEnd::NoUsableNode));
+        assert_eq!(unrecoverable_reason_with(&[]), None);
+        assert_eq!(unrecoverable_reason_with(&[ban]), Some(UnrecoverableReason::NoUsableNode));
         for decision in [
             ("id='ping'", "id='cli-ban-web'"),
+            (
+                "</constraints>",
+                "<rsc_location id='cli-ban' rsc='web' node='n1' score='-INFINITY'/></constraints>",
+            ),
             ("<!--meta-->", "<nvpair id='v' name='target-role' value='Stopped'/>"),
             ("<!--meta-->", "<nvpair id='v' name='maintenance' value='true'/>"),
         ] {
-            assert_eq!(dead_end_with(&[ban, decision]), None, "{decision:?}");
+            assert_eq!(unrecoverable_reason_with(&[ban, decision]), None, "{decision:?}");
         }
     }
 
     #[test]
-    fn lost_node_is_a_dead_end_only_after_a_failed_fencing() {
+    fn lost_node_is_unrecoverable_only_after_a_failed_fencing() {
         let lost = (
             "uname='n2' in_ccm='true' crmd='online' join='member'",
             "uname='n2' in_ccm='false' crmd='offline' join='down'",
@@ -346,8 +350,11 @@ mod tests {
             op-status='0' interval='0'/></lrm_resource></lrm_resources></lrm>",
         );
         let failed = ("<!--fencing-->", "<fencing node='n2' dead='false' result='no answer'/>");
-        assert_eq!(dead_end_with(&[started, lost]), None);
-        assert_eq!(dead_end_with(&[started, failed]), None);
-        assert_eq!(dead_end_with(&[started, lost, failed]), Some(DeadEnd::FencingFailed));
+        assert_eq!(unrecoverable_reason_with(&[started, lost]), None);
+        assert_eq!(unrecoverable_reason_with(&[started, failed]), None);
+        assert_eq!(
+            unrecoverable_reason_with(&[started, lost, failed]),
+            Some(UnrecoverableReason::FencingFailed)
+        );
     }
 }

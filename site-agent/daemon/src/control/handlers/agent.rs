@@ -44,7 +44,11 @@ impl RequestContext<'_> {
             Ok(Err(cause)) => Err(RequestError::from(error_view(
                 exit_code::CONFIG,
                 cause.to_string(),
-                "the old configuration stays in force",
+                if matches!(cause, crate::backend::ReloadError::EndpointsNotApplied(_)) {
+                    "the rest of the file was reloaded"
+                } else {
+                    "the old configuration stays in force"
+                },
                 Tierce::ConfigCheck,
                 remedy!("correct the file, then reload"),
             ))),

@@ -29,7 +29,7 @@ pub(super) use self::state::NameSpec;
 use self::state::{CheckKind, CheckOutcome, NameWriter, Role, TicketNames};
 use super::RunPhase;
 use super::event_loop::{RunnerTask, TaskResult};
-use super::limits::{DNS_PROPAGATION_TIMEOUT, DNS_UPDATE_TIMEOUT};
+use super::limits::{DNS_PROPAGATION_TIMEOUT, DNS_START_CONFIRMATION_TIME, DNS_UPDATE_TIMEOUT};
 
 /// On success, the settings with which the name was written.
 pub(super) type UpdateResult = Result<Box<Settings>, DnsError>;
@@ -186,9 +186,9 @@ impl RunnerTask {
                     continue;
                 };
                 let (has_written, error) = (result.is_ok(), result.as_ref().err().cloned());
-                state.is_start_unconfirmed = !has_written;
+                state.start_unconfirmed_until = Some(now + DNS_START_CONFIRMATION_TIME);
                 let outcome = CheckOutcome { has_written, error, ..CheckOutcome::default() };
-                state.record(now, CheckKind::Write(term), outcome);
+                state.record(now, CheckKind::FirstWrite(term), outcome);
             }
         }
         self.report_dns_updates(index, term, results.into_iter().map(|(_, result)| result));

@@ -46,13 +46,13 @@ impl NameRepairTarget {
             }
         }
         // Clients wait for a name's first write, so it precedes the periodic checks.
-        due.sort_by_key(|(due_at, kind, ..)| (!matches!(kind, CheckKind::Write(_)), *due_at));
+        due.sort_by_key(|(due_at, kind, ..)| (!matches!(kind, CheckKind::FirstWrite(_)), *due_at));
         for (_, kind, ticket_index, state) in due {
             if self.checks.len() >= MAX_CONCURRENT_DNS_CHECKS {
                 break;
             }
             if state.spec.dns.route53.is_some() {
-                if now < self.next_route53_check_at && !matches!(kind, CheckKind::Write(_)) {
+                if now < self.next_route53_check_at && !matches!(kind, CheckKind::FirstWrite(_)) {
                     continue;
                 }
                 self.next_route53_check_at = now + ROUTE53_CHECK_SPACING;
@@ -121,7 +121,7 @@ impl NameCheck {
         let is_route53 = self.spec.dns.route53.is_some();
         let deadline =
             Instant::now() + if is_route53 { ROUTE53_RETRY_TIMEOUT } else { DNS_CHECK_TIMEOUT };
-        if !matches!(self.kind, CheckKind::Write(_)) {
+        if !matches!(self.kind, CheckKind::FirstWrite(_)) {
             match update.read_records(deadline).await {
                 Ok(served) => outcome.served = Some(served),
                 Err(error) => return Some(Err(error)),
@@ -132,7 +132,7 @@ impl NameCheck {
                 return Some(update.test_write(deadline).await);
             }
             CheckKind::Test { tests_write: false } => return Some(Ok(())),
-            CheckKind::Write(term) | CheckKind::Repair(term) => DnsTerm(term.0),
+            CheckKind::FirstWrite(term) | CheckKind::ReadAndRepair(term) => DnsTerm(term.0),
         };
         if outcome.served.as_ref().is_some_and(|s| s.is_current(update.settings(), term)) {
             return Some(Ok(()));
@@ -158,7 +158,7 @@ impl NameCheck {
     }
 
     async fn check_secondaries(&self, settings: &Settings) -> Vec<(SocketAddr, bool)> {
-        let CheckKind::Repair(term) = self.kind else { return Vec::new() };
+        let CheckKind::ReadAndRepair(term) = self.kind else { return Vec::new() };
         let mut results = Vec::new();
         for &server in &settings.verify_servers {
             let deadline = Instant::now() + DNS_CHECK_TIMEOUT;
@@ -175,13 +175,14 @@ impl NameCheck {
         state.running_check = None;
         let result = result?;
         outcome.error = result.as_ref().err().cloned();
-        let (has_written, is_part_of_start) = (outcome.has_written, state.is_start_unconfirmed);
+        let has_written = outcome.has_written;
+        let is_part_of_start = state.start_unconfirmed_until.is_some_and(|at| clock::now() < at);
         let previous_error = state.reported_error().cloned();
         state.record(clock::now(), self.kind, outcome);
         let has_changed = state.reported_error() != previous_error.as_ref();
         let (name, ticket) = (self.spec.dns.name, ticket.ticket.clone());
         match (self.kind, state.reported_error()) {
-            (CheckKind::Write(term), _) if has_written || has_changed => {
+            (CheckKind::FirstWrite(term), _) if has_written || has_changed => {
                 let ticket_index = self.ticket_index;
                 table.late_updates.push(LateUpdate {
                     ticket_index,

@@ -62,7 +62,7 @@ enum Impact {
     /// This standby cannot write, but the name may still point to it. A planned move is refused. An
     /// automatic one is allowed, because a return helps if the new holder cannot write either.
     MoveUncertain,
-    Harmless,
+    RedundancyLost,
 }
 
 /// What one check has to do.
@@ -72,9 +72,9 @@ pub(super) enum CheckKind {
     Test {
         tests_write: bool,
     },
-    Write(Term),
+    FirstWrite(Term),
     /// Reads the records, and writes them if they differ.
-    Repair(Term),
+    ReadAndRepair(Term),
 }
 
 #[derive(Debug, Default)]
@@ -125,11 +125,12 @@ pub(super) struct NameState {
     pub(super) spec: NameSpec,
     /// Identifies the running check. A change of role clears it, which voids that check.
     pub(super) running_check: Option<u64>,
-    /// The start has gone ahead without this name, so a newer term must still fail that start.
-    pub(super) is_start_unconfirmed: bool,
+    /// The start has gone ahead without this name, so until then a newer term still fails it.
+    pub(super) start_unconfirmed_until: Option<HolderTime>,
     due_at: HolderTime,
     is_written: bool,
     is_in_sync: bool,
+    has_succeeded: bool,
     destination: Destination,
     errors: ErrorDebouncer,
     write_tested_at: Option<HolderTime>,
@@ -145,10 +146,11 @@ impl NameState {
         Self {
             spec,
             running_check: None,
-            is_start_unconfirmed: false,
+            start_unconfirmed_until: None,
             due_at: HolderTime::default(),
             is_written: false,
             is_in_sync: false,
+            has_succeeded: false,
             destination,
             errors: ErrorDebouncer::default(),
             write_tested_at: None,
@@ -171,8 +173,8 @@ impl NameState {
         let kind = match (role, self.spec.writer) {
             _ if self.running_check.is_some() || now < self.due_at => return None,
             (Role::Holder(_), NameWriter::Resource { .. }) => return None,
-            (Role::Holder(term), _) if self.is_written => CheckKind::Repair(term),
-            (Role::Holder(term), _) => CheckKind::Write(term),
+            (Role::Holder(term), _) if self.is_written => CheckKind::ReadAndRepair(term),
+            (Role::Holder(term), _) => CheckKind::FirstWrite(term),
             (Role::Standby, _) => {
                 let is_recent = |at| now.since(at) < ROUTE53_WRITE_TEST_INTERVAL;
                 let is_skipped = self.is_route53() && self.write_tested_at.is_some_and(is_recent);
@@ -185,11 +187,12 @@ impl NameState {
     pub(super) fn record(&mut self, now: HolderTime, kind: CheckKind, outcome: CheckOutcome) {
         self.running_check = None;
         self.is_in_sync = outcome.error.is_none();
+        self.has_succeeded |= self.is_in_sync;
         if let Some(served) = &outcome.served {
             self.record_served(served);
         }
         if outcome.has_written {
-            (self.is_written, self.is_start_unconfirmed) = (true, false);
+            (self.is_written, self.start_unconfirmed_until) = (true, None);
             self.destination = Destination::Here;
         }
         if outcome.error.is_some() {
@@ -197,7 +200,7 @@ impl NameState {
         } else if kind == (CheckKind::Test { tests_write: true }) {
             self.write_tested_at = Some(now);
         }
-        let is_first_write = matches!(kind, CheckKind::Write(_));
+        let is_first_write = matches!(kind, CheckKind::FirstWrite(_));
         self.errors.record(now, outcome.error, is_first_write);
         self.record_secondaries(now, &outcome.secondaries);
         // A silent server is not burdened by retries, and its return should count at once.
@@ -318,7 +321,7 @@ impl TicketNames {
     fn impact(&self, state: &NameState, error: &DnsError) -> Impact {
         // Resolvers skip a silent server, so one working primary is enough.
         let is_working_twin =
-            |other: &NameState| other.spec.dns.is_same_name(&state.spec.dns) && other.is_in_sync;
+            |other: &NameState| other.spec.dns.is_same_name(&state.spec.dns) && other.has_succeeded;
         match (state.spec.writer, state.destination) {
             _ if error.is_unanswered()
                 && self
@@ -327,7 +330,7 @@ impl TicketNames {
                     .filter(|s| s.reported_error().is_none())
                     .any(is_working_twin) =>
             {
-                Impact::Harmless
+                Impact::RedundancyLost
             }
             // The resource's start fails without the update, wherever the name points.
             (NameWriter::Resource { .. }, _)
@@ -340,7 +343,7 @@ impl TicketNames {
             {
                 Impact::MoveUncertain
             }
-            _ => Impact::Harmless,
+            _ => Impact::RedundancyLost,
         }
     }
 
@@ -361,7 +364,7 @@ impl TicketNames {
             let text = format!("the name server {server} lacks the current records of {name}");
             let remedy =
                 remedy!("repair its zone transfer; see: {}", Tierce::DnsShow(&self.ticket));
-            Some((Impact::Harmless, text, remedy))
+            Some((Impact::RedundancyLost, text, remedy))
         });
         errors.chain(secondaries).min_by_key(|(impact, ..)| *impact)
     }

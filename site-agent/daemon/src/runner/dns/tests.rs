@@ -117,11 +117,11 @@ fn short_failures_and_changing_texts_change_no_fault() {
 #[test]
 fn holder_is_critical_only_while_the_name_may_point_elsewhere() {
     let mut fixture = Fixture::with_one_primary(HOLDER);
-    assert_eq!(fixture.run(1, |_| silent()), [CheckKind::Write(Term(7))]);
+    assert_eq!(fixture.run(1, |_| silent()), [CheckKind::FirstWrite(Term(7))]);
     assert_eq!(fixture.causes().0, Some(Cause::NameNotWritten));
     fixture.run(2, |_| written());
     assert_eq!(fixture.causes().0, None);
-    assert_eq!(fixture.run(10, |_| silent())[0], CheckKind::Repair(Term(7)));
+    assert_eq!(fixture.run(10, |_| silent())[0], CheckKind::ReadAndRepair(Term(7)));
     assert_eq!(fixture.causes().0, Some(Cause::PathLost));
     fixture.run(10, |_| CheckOutcome { error: silent().error, ..served("paris", OTHER_ADDRESS) });
     assert_eq!(fixture.causes().0, Some(Cause::NameNotWritten));
@@ -134,6 +134,8 @@ fn one_silent_primary_of_two_only_degrades() {
     holder.run(1, |position| if position == 0 { silent() } else { written() });
     assert_eq!(holder.causes().0, Some(Cause::PathLost));
     assert_eq!(holder.names.status().in_sync.into_values().collect::<Vec<_>>(), [false, true]);
+    holder.run(6, |_| silent());
+    assert_eq!(holder.causes().0, Some(Cause::PathLost), "the second has failed only briefly");
 
     let mut standby = Fixture::new(Role::Standby, primaries);
     standby

@@ -98,16 +98,21 @@ impl DownReason {
 }
 
 /// Returns true if no node may run a stopped resource, and a fault excludes at least one of them.
-/// Standby, maintenance and the bans of a move command are an operator's decisions.
+/// Standby, maintenance and the bans of a move command are an operator's decisions. One of them is
+/// enough for false, because the other nodes may have been excluded long before it.
 pub(super) fn is_stranded_by_fault(explanation: &ResourceExplanation) -> bool {
-    use UnusableReason::{Maintenance, Offline, StandbyOnFail};
+    use UnusableReason::{Maintenance, Offline, Standby, StandbyOnFail};
+    let is_ban_by_command = |part: &ScoreContribution| {
+        part.score <= -INFINITY
+            && matches!(&part.source, ScoreSource::Location { id } if id.starts_with("cli-"))
+    };
     let is_excluded = |node: &NodeExplanation| match node.outcome {
-        NodeOutcome::Unusable(reason) => reason != Maintenance,
+        _ if node.contributions.iter().any(is_ban_by_command) => false,
+        NodeOutcome::Unusable(reason) => !matches!(reason, Maintenance | Standby),
         outcome => matches!(outcome, NodeOutcome::Banned | NodeOutcome::NotAllowed),
     };
     let is_ban_by_rule = |part: &ScoreContribution| {
-        part.score <= -INFINITY
-            && matches!(&part.source, ScoreSource::Location { id } if !id.starts_with("cli-"))
+        part.score <= -INFINITY && matches!(&part.source, ScoreSource::Location { .. })
     };
     let has_fault = |node: &NodeExplanation| match node.outcome {
         NodeOutcome::Unusable(reason) => matches!(reason, Offline | StandbyOnFail),

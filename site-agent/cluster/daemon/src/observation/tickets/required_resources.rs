@@ -14,8 +14,8 @@ use tierce_scheduler::{Plan, ResourceExplanation};
 
 use super::down_reason::is_stranded_by_fault;
 use super::{
-    DeadEnd, DownReason, ResourceAndNodeFacts, ServiceState, is_disabled_by_target_role,
-    ticket_flags,
+    DownReason, ResourceAndNodeFacts, ServiceState, UnrecoverableReason,
+    is_disabled_by_target_role, ticket_flags,
 };
 use crate::findings;
 use crate::view::FencingView;
@@ -207,12 +207,12 @@ impl RequiredResources {
             _ => false,
         };
         let is_disabled = reasons().any(|reason| matches!(reason, DownReason::Disabled { .. }));
-        state.dead_end = if is_disabled || is_unmanaged {
+        state.unrecoverable_reason = if is_disabled || is_unmanaged {
             None
         } else if reasons().any(is_unfenceable) {
-            Some(DeadEnd::FencingFailed)
+            Some(UnrecoverableReason::FencingFailed)
         } else {
-            (is_stranded && state.is_stuck_down).then_some(DeadEnd::NoUsableNode)
+            (is_stranded && state.is_stuck_down).then_some(UnrecoverableReason::NoUsableNode)
         };
         if !failed_resources.is_empty() && state.is_stuck_down {
             state.failure_reason = state

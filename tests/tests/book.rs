@@ -139,12 +139,11 @@ fn toml_value_syntax(rust_type: &str) -> &str {
         "Span" => "time: \"300ms\", \"10s\"",
         "SocketAddr" | "PeerAddress" => "\"address:port\"",
         "IpAddr" | "Ipv4Addr" => "\"address\"",
-        "ProbeUrl" | "ProbingSites" => "\"text\"",
         "PathBuf" => "\"path\"",
         "String" | "Profile" | "Role" | "FailoverMode" | "RegrantCondition" | "LossPolicy"
         | "PowerOffPolicy" | "DataDriver" | "LossLimit" | "Unit" | "NoStandbyPolicy"
         | "RejoinPolicy" | "GateMode" | "ShutPolicy" | "NetworkKind" | "RoutingDaemon"
-        | "RoutingProtocol" | "Manager" | "GuardMode" => "\"text\"",
+        | "RoutingProtocol" | "Manager" | "GuardMode" | "ProbeUrl" | "ProbingSites" => "\"text\"",
         "bool" => "true, false",
         "Vec<String>" | "Vec<AlertKind>" | "Vec<Community>" => "[\"text\", ..]",
         "Vec<PathBuf>" => "[\"path\", ..]",

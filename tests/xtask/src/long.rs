@@ -172,8 +172,8 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job_requiring_root("rig-sites", "injects faults into sites of three nodes", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 20 --sites --database --seed")
     }),
-    long_job_requiring_root("sabotage", "damages routes, addresses and names 75 times", |cx| {
-        run_with_seed(cx, "tierce-bench switchover --check --only sabotage --faults 75 --seed")
+    long_job_requiring_root("sabotage", "damages routes, addresses and names 60 times", |cx| {
+        run_with_seed(cx, "tierce-bench switchover --check --only sabotage --faults 60 --seed")
     }),
     long_job_requiring_root("steady-faults", "cuts links, and times the fastest takeover", |cx| {
         run_with_seed(cx, "tierce-bench steady --check --only takeover,partition,cuts --seed")

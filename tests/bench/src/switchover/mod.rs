@@ -99,7 +99,7 @@ enum SwitchoverScenario {
     Faults,
     /// Update an address record on a BIND primary.
     Dns,
-    /// Damage the network at random, about 20 s for each act. Runs only if it is named.
+    /// Damage the network at random, about 30 s for each act. Runs only if it is named.
     Sabotage,
 }
 

@@ -159,22 +159,19 @@ pub(super) fn run(act_count: usize, seed: u64, table: &mut Table) -> anyhow::Res
         std::thread::sleep(random.duration_up_to(Duration::from_secs(2)));
         let holder = lab.holder;
         lab.apply(act.damage).context(act.name)?;
+        let damaged_at = Instant::now();
         let response_time = lab.wait_for_stable(|lab| match act.expectation {
             Expectation::Repaired { node, check } => {
                 lab.serving_site().is_some() && lab.run_shell(node, check).is_ok()
             }
-            Expectation::MovedOrNamed { .. } => {
-                lab.serving_site().is_some() || !SITES.iter().any(|site| lab.is_status_ok(site))
-            }
+            Expectation::MovedOrNamed { .. } => !lab.hides_outage(),
         });
-        let status = lab.status_headline();
+        let mut status = lab.status_headline();
         if let Expectation::MovedOrNamed { undo } = act.expectation {
-            // A move begins later than the finding, and the damage must last until then.
-            if lab.serving_site().is_none() {
-                let _ = lab.wait_for_stable(|lab| lab.serving_site().is_some());
-            }
-            let is_false_ok = |site: &&str| lab.serving_site().is_none() && lab.is_status_ok(site);
-            misses += u32::from(SITES.iter().any(is_false_ok));
+            // Some damage reaches the clients only when a timer expires.
+            std::thread::sleep(RESPONSE_LIMIT.saturating_sub(damaged_at.elapsed()));
+            misses += u32::from(lab.hides_outage());
+            status = lab.status_headline();
             lab.apply(undo).context(act.name)?;
         }
         let recovery_time =
@@ -238,6 +235,13 @@ impl SabotageLab {
 
     fn is_status_ok(&self, site: &str) -> bool {
         self.run_tierce(site, "status --check").is_ok()
+    }
+
+    /// Asks the client twice, because the service may return while status is queried.
+    fn hides_outage(&self) -> bool {
+        self.serving_site().is_none()
+            && SITES.iter().any(|site| self.is_status_ok(site))
+            && self.serving_site().is_none()
     }
 
     fn status_headline(&self) -> String {

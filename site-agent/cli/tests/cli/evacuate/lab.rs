@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{IpAddr, TcpStream};
 use std::process::Command;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn run_tierce_json(lab: &Lab, site: &str, line: &str) -> Result<Value, String> {
 }
 
 /// Adds 19 tickets to the lab's own. A start takes 0.6 to 1.3 s, and a stop takes 50 ms.
-fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
+fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [IpAddr; 2]) {
     let (path, dir) = (lab.file_path(site).join("agent.toml"), lab.directory().display());
     let mut file = fs::read_to_string(&path).unwrap();
     // Go through the groups in reverse. The file ends with the ticket web, and an appended resource
@@ -68,7 +68,7 @@ fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
     run_tierce_json(lab, site, "config reload").unwrap();
 }
 
-fn query_demo_store(store: (Ipv4Addr, u16), request: &str) -> Option<Value> {
+fn query_demo_store(store: (IpAddr, u16), request: &str) -> Option<Value> {
     let (mut stream, mut line) = (TcpStream::connect(store).ok()?, String::new());
     stream.write_all(format!("{request}\n").as_bytes()).ok()?;
     BufReader::new(stream).read_line(&mut line).ok()?;
@@ -78,7 +78,7 @@ fn query_demo_store(store: (Ipv4Addr, u16), request: &str) -> Option<Value> {
 /// Writes to both sites in turn until the `Arc` behind `keep_alive` is dropped. Returns the
 /// acknowledged numbers.
 fn write_numbers_until_stopped(
-    sites: [Ipv4Addr; 2],
+    sites: [IpAddr; 2],
     port: u16,
     keep_alive: &Weak<()>,
 ) -> BTreeSet<usize> {

@@ -19,7 +19,7 @@ impl Config {
     }
 
     /// Returns a member that has only addresses of a family that a socket at `listen` lacks.
-    pub(crate) fn find_member_unreachable_from(&self, listen: SocketAddr) -> Option<&str> {
+    pub fn find_member_unreachable_from(&self, listen: SocketAddr) -> Option<&str> {
         let is_dual_stack = listen.ip() == Ipv6Addr::UNSPECIFIED;
         let is_unreachable = |member: &&MemberConfig| {
             let addresses = literal_addresses(member);

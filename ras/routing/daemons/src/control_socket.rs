@@ -120,6 +120,10 @@ pub(crate) fn map_open_error(
     let endpoint = path.display().to_string();
     match error.kind() {
         ErrorKind::PermissionDenied => RouterError::PermissionDenied { daemon, endpoint },
+        // A busy daemon's backlog fills up, although it may still announce its routes.
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => {
+            RouterError::ResponseTimeout { daemon, command: "connect".to_owned() }
+        }
         _ => RouterError::Unreachable { daemon, endpoint, reason: error.to_string() },
     }
 }
@@ -129,11 +133,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permission_denied_is_not_a_connection_error() {
+    fn only_a_missing_daemon_is_a_connection_error() {
         let path = Path::new("/run/frr/bgpd.vty");
         let denied = map_open_error("FRR", path, &ErrorKind::PermissionDenied.into());
         assert!(matches!(denied, RouterError::PermissionDenied { .. }), "{denied}");
         let missing = map_open_error("FRR", path, &ErrorKind::NotFound.into());
         assert!(missing.is_connection_error() && !denied.is_connection_error());
+        let busy = map_open_error("FRR", path, &ErrorKind::WouldBlock.into());
+        assert!(matches!(busy, RouterError::ResponseTimeout { .. }), "{busy}");
     }
 }

@@ -65,6 +65,7 @@ pub struct ProbeMonitor {
     term: Term,
     has_ever_answered: bool,
     has_answered_in_term: bool,
+    works_at_other_holder: bool,
     /// The first attempt since the start of the service, until one attempt has succeeded.
     unanswered_since: Option<HolderTime>,
     is_paused: bool,
@@ -82,6 +83,7 @@ impl ProbeMonitor {
             term: answered_term.unwrap_or_default(),
             has_ever_answered: answered_term.is_some(),
             has_answered_in_term: answered_term.is_some(),
+            works_at_other_holder: false,
             unanswered_since: None,
             is_paused: true,
             failing_since: None,
@@ -93,6 +95,12 @@ impl ProbeMonitor {
     /// Forgets the failure. Call it instead of [`Self::record`] while the probe does not run.
     pub fn pause(&mut self) {
         (self.is_paused, self.failing_since, self.failure) = (true, None, None);
+    }
+
+    /// For a probe that runs only at the holder: call this while another site is the holder. The
+    /// probe cannot prove itself here, so that site's experience with it counts.
+    pub fn observe_other_holder(&mut self, doubts_its_probes: bool) {
+        self.works_at_other_holder = !doubts_its_probes;
     }
 
     /// Records an attempt that began at `started_at` and ended at `now`.
@@ -145,7 +153,8 @@ impl ProbeMonitor {
     /// Until it has seen an answer, a new probe may have a typing error, and a name may still
     /// lead to the previous holder.
     fn is_trusted(&self) -> bool {
-        self.has_answered_in_term || self.has_ever_answered && self.timing.name_ttl.is_none()
+        let has_worked = self.has_ever_answered || self.works_at_other_holder;
+        self.has_answered_in_term || has_worked && self.timing.name_ttl.is_none()
     }
 }
 
@@ -154,7 +163,8 @@ mod tests {
     use super::*;
 
     /// Makes one attempt every 2 s. In `script`, `+` answers, `-` fails, `?` is unknown, `|` is a
-    /// pause and `>` a new term. Returns the report after each: `U`nreachable, `p`robe failed, `.`.
+    /// pause and `>` a new term. Another holder trusts its probes at `o`, and doubts them at `x`.
+    /// Returns the report after each: `U`nreachable, `p`robe failed, `.`.
     fn run(name_ttl: Option<Duration>, script: &str) -> String {
         run_after(None, name_ttl, script)
     }
@@ -172,11 +182,18 @@ mod tests {
                 '-' => record(ProbeOutcome::Failed(format!("{now:?}"))),
                 '?' => record(ProbeOutcome::Unknown(String::new())),
                 '>' => term.0 += 1,
+                'o' | 'x' => monitor.observe_other_holder(symbol == 'x'),
                 _ => monitor.pause(),
             }
             monitor.failure().map_or('.', |f| if f.cuts_off_clients() { 'U' } else { 'p' })
         };
         script.chars().map(step).collect()
+    }
+
+    #[test]
+    fn probe_that_works_at_the_previous_holder_is_trusted() {
+        assert_eq!(run(None, "o>------"), ".......U");
+        assert_eq!(run(None, "ox>------"), "........p", "that holder has seen no answer either");
     }
 
     #[test]

@@ -130,7 +130,15 @@ impl Agent {
     pub(super) async fn reload_config(&mut self) -> Result<String, ReloadError> {
         let new = Config::load(&self.shared.config_path).map_err(Box::new)?;
         let old = self.shared.config();
-        let refused = old.non_reloadable_changes(&new);
+        let mut refused = old.non_reloadable_changes(&new);
+        // After an earlier reload, the old file no longer tells which socket is bound.
+        if refused.is_empty()
+            && let Some(socket) = self.shared.host.link().local_addr()
+            && old.find_member_unreachable_from(socket).is_none()
+            && let Some(member) = new.find_member_unreachable_from(socket)
+        {
+            refused.push(format!("{member} cannot be reached from {socket}; restart the agent"));
+        }
         if !refused.is_empty() {
             return Err(ReloadError::UnsupportedChanges(refused));
         }

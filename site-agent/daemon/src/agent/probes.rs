@@ -59,6 +59,8 @@ impl ProbeTasks {
 struct ProbedGrant {
     term: Term,
     is_local: bool,
+    /// The holder reports a failure that may be the probe's own fault.
+    holder_doubts_probes: bool,
 }
 
 async fn read_grant(shared: &AgentContext, name: &TicketName) -> Option<ProbedGrant> {
@@ -66,7 +68,9 @@ async fn read_grant(shared: &AgentContext, name: &TicketName) -> Option<ProbedGr
     let read = shared.member.inspect(move |member, _| {
         let ticket = member.registry()?.ticket_by_name(&name)?;
         let (site, term) = probed_grant(ticket)?;
-        Some(ProbedGrant { term, is_local: *site == member.settings().name })
+        let holder_doubts_probes =
+            ticket.reported_probe_failure(site).is_some_and(|failure| !failure.cuts_off_clients());
+        Some(ProbedGrant { term, is_local: *site == member.settings().name, holder_doubts_probes })
     });
     read.await.flatten()
 }
@@ -103,6 +107,7 @@ async fn run_probe(
         let attempt = match (read_grant(&shared, &name).await, config.from) {
             (None, _) => Err("waits for the service"),
             (Some(grant), ProbingSites::Holder) if !grant.is_local => {
+                monitor.observe_other_holder(grant.holder_doubts_probes);
                 Err("runs only at the holder")
             }
             (Some(grant), ProbingSites::Standbys) if grant.is_local => Err("runs only at standbys"),

@@ -88,9 +88,11 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     let local = TicketSettings { routes: Vec::new(), dns: Vec::new(), ..settings.clone() };
     endpoints.prepare_for_ticket(&local);
     let shut_result = endpoints.shut(&local);
-    let withdrawal_deadline = tokio::time::Instant::now() + settings.plan.stop_budget / 2;
-    let withdrawals =
-        crate::routes::spawn_emergency_withdrawals(&settings.routes, withdrawal_deadline);
+    let started_at = tokio::time::Instant::now();
+    let withdrawals = crate::routes::spawn_emergency_withdrawals(
+        &settings.routes,
+        started_at + settings.plan.stop_budget / 2,
+    );
     super::trial::abort_running_trial(config);
     let _emergency_lock =
         lock_with_timeout(&emergency_stop_lock_path(executor.settings(), name), Duration::ZERO)
@@ -155,7 +157,8 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         kill_leftover_processes(config, name, |_| false);
     }
     let stop_result = stop.confirm().await;
-    withdrawals.join_all().await;
+    // A hung routing daemon must leave the guard enough of the budget to repeat a failed stop.
+    let _ = tokio::time::timeout_at(started_at + budget / 5, withdrawals.join_all()).await;
     stop_result.map_err(|error| may_still_run("a resource", error.to_string()))?;
     demotion_error.map_or(cluster_result, Err)?;
     shut_result.map_err(|reason| may_still_run("the service address", reason.to_string()))

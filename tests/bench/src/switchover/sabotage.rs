@@ -181,7 +181,8 @@ pub(super) fn run(act_count: usize, seed: u64, table: &mut Table) -> anyhow::Res
         response_times_ms.extend(response_time.map(to_ms));
         recovery_times_ms.push(to_ms(recovery_time));
         eprintln!(
-            "   {n}: {}: answered after {response_time:.1?}, ok {recovery_time:.1?} later, at {}; {status}",
+            "   {n}: {}: answered after {response_time:.1?}, ok {recovery_time:.1?} later, \
+             at {}; {status}",
             act.name, SITES[lab.holder]
         );
     }

@@ -27,7 +27,8 @@ fn node_restores_deleted_gate_rules_and_containment_entry() {
         command.args(["-ec", script]).env("GATE", cluster.shared_path("gate"));
         cluster.machines.nodes[node].lock_machine().run(command)
     };
-    shell("OCF_RESKEY_ip=192.0.2.1 $GATE start; OCF_RESKEY_ip=192.0.2.2 $GATE stop").unwrap();
+    shell("OCF_RESOURCE_INSTANCE=open OCF_RESKEY_ip=192.0.2.1 $GATE start").unwrap();
+    shell("OCF_RESOURCE_INSTANCE=shut OCF_RESKEY_ip=192.0.2.2 $GATE stop").unwrap();
 
     let entry = "/run/tierce/containment/*/*/members/web*";
     shell(&format!("nft flush ruleset; rm {entry}")).unwrap();

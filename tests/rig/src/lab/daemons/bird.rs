@@ -1,6 +1,6 @@
-//! Configures BIRD 2. Tierce encodes the ticket's term in the BGP MED attribute, which decides at once
-//! if the router compares MEDs across all neighbours. Graceful restart is off, because it would
-//! keep the route of a dead site.
+//! Configures BIRD 2. Tierce encodes the ticket's term in the BGP MED attribute, which decides at
+//! once if the router compares MEDs across all neighbours. Graceful restart is off, because it
+//! would keep the route of a dead site.
 //!
 //! A router can stand in for a site without Tierce: `birdc enable service` enables a static
 //! protocol that announces the service address.

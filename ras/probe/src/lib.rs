@@ -11,7 +11,7 @@ mod http;
 mod tests;
 mod url;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -177,6 +177,8 @@ async fn query_record(
     kind: RecordType,
     deadline: Instant,
 ) -> Result<(), RequestFailure> {
+    // The query's error does not tell a lack of sockets from a fault of the server.
+    drop(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(RequestFailure::Io)?);
     let response = query_recursive(server, name, kind, deadline)
         .await
         .map_err(|e| RequestFailure::Protocol(e.to_string()))?;

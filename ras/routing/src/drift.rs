@@ -7,6 +7,8 @@ use tierce_routing_daemons::{ExportReport, IpNet};
 pub enum RouteDrift {
     /// A session is up, but no neighbour gets the route.
     Missing,
+    /// No neighbour gets the route, but one gets this aggregate. So clients may still arrive.
+    Aggregated(IpNet),
     /// No neighbour gets the metric of the current term.
     WrongMetric,
     /// The daemon announces a prefix that should be withdrawn.
@@ -19,6 +21,10 @@ impl RouteDrift {
         match self {
             Self::Missing => format!(
                 "{daemon} sends {prefix} to no router; check its export policy and the address"
+            ),
+            Self::Aggregated(aggregate) => format!(
+                "{daemon} sends only the aggregate {aggregate}, so routers cannot tell which site \
+                 has {prefix}; let that prefix pass the aggregate and the export policy"
             ),
             Self::WrongMetric => format!(
                 "{daemon} sends {prefix} without the term as its metric; check its export policy"

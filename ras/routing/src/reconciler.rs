@@ -190,7 +190,9 @@ impl ReconcilerTask {
             // A daemon that is slow, or fails a query, may well go on announcing the route.
             let is_conclusive = match error {
                 RouterError::Unreachable { .. } => true,
-                RouterError::WriteTimeout { .. } | RouterError::ResponseTimeout { .. } => false,
+                RouterError::WriteTimeout { .. }
+                | RouterError::ResponseTimeout { .. }
+                | RouterError::OutOfResources { .. } => false,
                 _ => !state.is_sent,
             };
             let subject =
@@ -238,8 +240,14 @@ impl ReconcilerTask {
                 DriftVerdict::Repaired(drift) => _ = self.repair_tx.try_send((prefix, drift)),
             }
         }
+        let mut drift = state.drift_tracker.unrepaired_drift();
+        if drift == Some(RouteDrift::Missing) {
+            let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
+            let aggregate = router.find_exported_aggregate(prefix, deadline).await?;
+            drift = aggregate.map(RouteDrift::Aggregated).or(drift);
+        }
         let mut status = RouteStatus::from_daemon(report, &findings);
-        status.diagnostics.extend(state.drift_tracker.unrepaired_drift().map(|drift| Diagnostic {
+        status.diagnostics.extend(drift.map(|drift| Diagnostic {
             grade: PreflightGrade::Bad,
             subject: DiagnosticSubject::Drift(drift),
             text: drift.describe(self.daemon_name, prefix),

@@ -5,6 +5,8 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use tierce_agent::runner::RunnerEvent;
+use tierce_api::check::Check;
+use tierce_api::finding::Cause;
 use tierce_bgp::{Asn, IpNet};
 use tierce_servers::bgp::{Collector, CollectorConfig};
 use tierce_tests::skip::{has_root, has_root_and_programs};
@@ -114,6 +116,43 @@ fn stray_and_deleted_routes_are_repaired_and_reported() {
         wait_for_repair(&mut site, "was removed or changed").await;
         assert!(is_announced());
         assert_eq!(site.handle.view().await.repair_counts["route"], 2);
+    });
+}
+
+#[test]
+fn route_inside_an_exported_aggregate_is_a_finding_but_no_outage() {
+    if !has_root_and_programs(&["/usr/sbin/bird"]) {
+        return;
+    }
+    enter_new_network_namespace();
+    let fixture = RunnerFixture::new("off", BIRD_TICKET_TOML);
+    build_runtime().block_on(async {
+        let collector = Collector::bind(collector_config()).await.unwrap().spawn();
+        let _bird = start_bird(&fixture, collector.local_addr());
+        let site = fixture.start_runner();
+        site.spawn_lease_renewal();
+        site.start_web_ticket(7);
+        wait_for_async("the route", WAIT_TIMEOUT, async || {
+            collector.best_route(&prefix()).is_some()
+        })
+        .await;
+        let exports_only_static = fixture.read_file("bird.conf").replace(
+            "if proto = \"tierce4_kernel\" then { bgp_med",
+            "if source = RTS_STATIC then accept; if false then { bgp_med",
+        );
+        for (static_route, is_outage) in [("192.0.2.0/24", false), ("198.51.100.0/24", true)] {
+            let protocol = format!("protocol static {{ ipv4; route {static_route} blackhole; }}");
+            std::fs::write(fixture.path("bird.conf"), format!("{exports_only_static}{protocol}"))
+                .unwrap();
+            let mut birdc = Command::new("/usr/sbin/birdc");
+            birdc.arg("-s").arg(fixture.path("bird.ctl")).arg("configure").output().unwrap();
+            site.wait_for_web_status(static_route, |status| {
+                let failures = || status.routes[0].checks.iter().filter_map(Check::failure);
+                failures().any(|finding| finding.cause == Cause::Unreachable) == is_outage
+                    && failures().any(|finding| finding.text.contains("192.0.2.0/24")) != is_outage
+            })
+            .await;
+        }
     });
 }
 

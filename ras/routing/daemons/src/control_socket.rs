@@ -7,6 +7,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
@@ -119,6 +120,9 @@ pub(crate) fn map_open_error(
 ) -> RouterError {
     let endpoint = path.display().to_string();
     match error.kind() {
+        _ if matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOBUFS | ENOMEM)) => {
+            RouterError::OutOfResources { daemon, reason: error.to_string() }
+        }
         ErrorKind::PermissionDenied => RouterError::PermissionDenied { daemon, endpoint },
         // A busy daemon's backlog fills up, although it may still announce its routes.
         ErrorKind::TimedOut | ErrorKind::WouldBlock => {
@@ -141,5 +145,7 @@ mod tests {
         assert!(missing.is_connection_error() && !denied.is_connection_error());
         let busy = map_open_error("FRR", path, &ErrorKind::WouldBlock.into());
         assert!(matches!(busy, RouterError::ResponseTimeout { .. }), "{busy}");
+        let shortage = map_open_error("FRR", path, &nix::errno::Errno::EMFILE.into());
+        assert!(matches!(shortage, RouterError::OutOfResources { .. }), "{shortage}");
     }
 }

@@ -17,6 +17,9 @@ pub enum RouterError {
          group that owns it (ls -l {endpoint})"
     )]
     PermissionDenied { daemon: &'static str, endpoint: String },
+    /// This process lacks descriptors or memory. That says nothing about the daemon.
+    #[error("cannot connect to {daemon} ({reason}); nothing was changed; check the agent's limits")]
+    OutOfResources { daemon: &'static str, reason: String },
     /// The connection ended, and reconnecting did not succeed before the deadline.
     #[error(
         "{daemon} closed the connection during `{command}`; the command may have taken effect; \

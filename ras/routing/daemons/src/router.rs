@@ -125,6 +125,31 @@ impl RouterClient {
         on_session!(self, deadline, session => session.originates(prefix, deadline))
     }
 
+    /// Returns the longest prefix around `prefix` that starts at this machine and that a neighbour
+    /// gets. Such an aggregate brings clients here even if `prefix` itself is suppressed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the daemon gives no valid response in time.
+    pub async fn find_exported_aggregate(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<Option<IpNet>, RouterError> {
+        // ExaBGP suppresses no route, and its queries are too slow for a search.
+        if matches!(self.daemon_settings, DaemonSettings::ExaBgp(_)) {
+            return Ok(None);
+        }
+        for supernet in std::iter::successors(prefix.supernet(), IpNet::supernet) {
+            if self.originates(supernet, deadline).await?
+                && self.query_exports(supernet, deadline).await?.has_advertised_route()
+            {
+                return Ok(Some(supernet));
+            }
+        }
+        Ok(None)
+    }
+
     /// Checks that a switch-over would work, without changing anything.
     ///
     /// # Errors

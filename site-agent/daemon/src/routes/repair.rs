@@ -173,7 +173,9 @@ pub(super) fn is_site_fault(diagnostic: &Diagnostic, all: &[Diagnostic]) -> bool
     };
     diagnostic.grade == PreflightGrade::Bad
         && match diagnostic.subject {
-            Drift(RouteDrift::NotWithdrawn | RouteDrift::WrongMetric)
+            Drift(
+                RouteDrift::NotWithdrawn | RouteDrift::WrongMetric | RouteDrift::Aggregated(_),
+            )
             | Daemon(GracefulRestart | Metric) => true,
             Daemon(ExportPolicy) => all.iter().any(reaches_router),
             _ => false,

@@ -57,7 +57,8 @@ pub fn parse_local_as(json: &str) -> Option<u64> {
 /// Returns true if a path starts at this router. Expects the output of `show bgp … PREFIX json`.
 pub fn has_sourced_path(json: &str) -> bool {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
-    find_object(&value, &|path| path["sourced"] == true).is_some()
+    let is_own_aggregate = |path: &Value| path["aggregated"] == true && path["local"] == true;
+    find_object(&value, &|path| path["sourced"] == true || is_own_aggregate(path)).is_some()
 }
 
 /// Expects the output of `show ip ospf neighbor json` or `show ipv6 ospf6 neighbor json`. A peer

@@ -5,7 +5,9 @@
 
 pub mod api;
 
+use std::error::Error;
 use std::net::IpAddr;
+use std::path::Path;
 
 use ipnet::IpNet;
 use prost::Message;
@@ -16,6 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
+use crate::control_socket::map_open_error;
 use crate::error::RouterError;
 use crate::limits::{MAX_EXAMINED_PEERS, MAX_RESPONSE_BYTES};
 use crate::route::{
@@ -52,15 +55,18 @@ impl GoBgpClient {
                 format!("{:?} is not a valid GoBGP API address ({error})", settings.api_url);
             RouterError::InvalidInput { reason: message }
         })?;
-        let unreachable = |error: String| RouterError::Unreachable {
-            daemon: DAEMON_NAME,
-            endpoint: settings.api_url.clone(),
-            reason: error,
+        let connect_error = |error: tonic::transport::Error| {
+            let cause = root_cause(&error);
+            let fallback = std::io::Error::other(cause.to_string());
+            let cause = cause.downcast_ref().unwrap_or(&fallback);
+            map_open_error(DAEMON_NAME, Path::new(&settings.api_url), cause)
         };
+        let timeout =
+            RouterError::ResponseTimeout { daemon: DAEMON_NAME, command: "connect".to_owned() };
         let channel = timeout_at(deadline, endpoint.connect())
             .await
-            .map_err(|_| unreachable("no answer".to_owned()))?
-            .map_err(|error| unreachable(root_cause_message(&error)))?;
+            .or(Err(timeout))?
+            .map_err(connect_error)?;
         let grpc = Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
         let mut session = Self { grpc };
         let bgp: api::GetBgpResponse =
@@ -91,7 +97,7 @@ impl GoBgpClient {
             self.grpc
                 .ready()
                 .await
-                .map_err(|error| Status::unavailable(root_cause_message(&error)))?;
+                .map_err(|error| Status::unavailable(root_cause(&error).to_string()))?;
             let response = self.grpc.server_streaming(Request::new(request), path, codec).await?;
             let mut stream = response.into_inner();
             let mut responses = Vec::new();
@@ -284,7 +290,7 @@ fn error_from_status(method: &str, status: &Status) -> RouterError {
     let command = method.to_owned();
     // tonic attaches a source error only to a local transport failure, never to a status that the
     // daemon has sent.
-    let is_transport_error = std::error::Error::source(status).is_some();
+    let is_transport_error = status.source().is_some();
     match status.code() {
         _ if is_transport_error => RouterError::ConnectionClosed { daemon: DAEMON_NAME, command },
         Code::Unavailable => RouterError::ConnectionClosed { daemon: DAEMON_NAME, command },
@@ -300,12 +306,10 @@ fn error_from_status(method: &str, status: &Status) -> RouterError {
     }
 }
 
-/// Returns the message of the innermost source, because tonic's top-level error says only
-/// "transport error".
-fn root_cause_message(error: &dyn std::error::Error) -> String {
-    let mut error = error;
+/// tonic's top-level error says only "transport error".
+fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     while let Some(cause) = error.source() {
         error = cause;
     }
-    error.to_string()
+    error
 }

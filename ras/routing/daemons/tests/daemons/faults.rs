@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use tierce_routing_daemons::{
     PreflightCheck, PreflightGrade, Route, RouterClient, RouterError, RoutingProtocol,
 };
-use tierce_tests::wait::wait_for;
+use tierce_tests::wait::{wait_for, wait_for_async};
 use tokio::time::Instant;
 
 use super::lab::{
@@ -84,6 +84,27 @@ fn preflight_finds_graceful_restart_in_exabgp() {
     lab.run_at_site(async || {
         site.start();
         assert_eq!(failed_preflight_checks(&site).await, [PreflightCheck::GracefulRestart]);
+    });
+}
+
+#[test]
+fn frr_aggregate_that_suppresses_the_route_is_found() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/bgpd"]) else { return };
+    let options = "router bgp 65001\n no bgp ebgp-requires-policy\n address-family ipv4 unicast\n \
+        aggregate-address 192.0.2.0/24 summary-only\n exit-address-family\nexit\n";
+    let site = SiteDaemon::frr_bgp(&lab, options);
+    lab.run_at_site(async || {
+        site.start();
+        let (prefix, aggregate) = (parse_prefix(SERVICE_V4), parse_prefix("192.0.2.0/24"));
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+        wait_for_peer_up(&mut router, prefix).await;
+        assert_eq!(router.find_exported_aggregate(prefix, default_deadline()).await, Ok(None));
+        router.announce(&Route::new(prefix, 7), default_deadline()).await.unwrap();
+        wait_for_async("the aggregate", WAIT_TIMEOUT, async || {
+            router.find_exported_aggregate(prefix, default_deadline()).await == Ok(Some(aggregate))
+        })
+        .await;
+        assert_eq!(lab.metric_at_neighbour(prefix), None);
     });
 }
 

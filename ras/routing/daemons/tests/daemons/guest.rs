@@ -10,15 +10,16 @@ use tierce_tests::wait::wait_for;
 use super::lab::{
     Lab, WAIT_TIMEOUT, connect_once_daemon_listens, default_deadline, wait_for_peer_up,
 };
-use super::sites::{SERVICE_V4, SiteDaemon, parse_prefix};
+use super::sites::{SERVICE_V4, SERVICE_V6, SiteDaemon, parse_prefix};
 
 const DAEMON_ENV_VAR: &str = "TIERCE_VRF_DAEMON";
-const PROGRAMS: [&str; 5] = [
+const PROGRAMS: [&str; 6] = [
     "/usr/bin/ip",
     "/usr/sbin/bird",
     "/usr/lib/frr/zebra",
     "/usr/lib/frr/bgpd",
     "/usr/lib/frr/ospfd",
+    "/usr/lib/frr/ospf6d",
 ];
 const CASE_TIMEOUT: Duration = Duration::from_mins(5);
 
@@ -31,11 +32,13 @@ fn vrf_subprocess_main() {
     let site = match daemon.as_str() {
         "bird" => SiteDaemon::bird(&lab, RoutingProtocol::Bgp, ""),
         "bgpd" => SiteDaemon::frr_bgp(&lab, ""),
-        _ => SiteDaemon::frr_ospf(&lab, ""),
+        "ospfd" => SiteDaemon::frr_ospf(&lab, ""),
+        _ => SiteDaemon::frr_ospf_v3(&lab),
     };
+    let service = if daemon == "ospf6d" { SERVICE_V6 } else { SERVICE_V4 };
     lab.run_at_site(async || {
         site.start();
-        let route = Route::new(parse_prefix(SERVICE_V4), 7);
+        let route = Route::new(parse_prefix(service), 7);
         let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
         wait_for_peer_up(&mut router, route.prefix).await;
         let assessments = router.preflight(route.prefix, default_deadline()).await.unwrap();
@@ -66,7 +69,7 @@ fn bird_and_frr_announce_inside_a_vrf() {
         .with_file("/etc/passwd", "root:x:0:0::/:/bin/sh\nfrr:x:99:99::/:/bin/false\n")
         .with_file("/etc/group", "root:x:0:\nfrr:x:99:\nfrrvty:x:98:frr\n");
     let builder = GuestBuilder::new("site", image).memory_mib(512).kernel_arg("ipv6.disable=0");
-    for daemon in ["bird", "bgpd", "ospfd"] {
+    for daemon in ["bird", "bgpd", "ospfd", "ospf6d"] {
         let guest = builder.boot().unwrap();
         guest.run("mkdir -p /usr/lib/frr /var/tmp && chmod 1777 /tmp /var/tmp").unwrap();
         for path in PROGRAMS {

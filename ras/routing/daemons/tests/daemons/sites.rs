@@ -129,9 +129,12 @@ impl<'a> SiteDaemon<'a> {
     /// Runs ospf6d without ospfd.
     pub(crate) fn frr_ospf_v3(lab: &'a Lab) -> Self {
         let daemon = add_addresses_and_build_frr_settings(lab, RoutingProtocol::Ospf);
-        let base = "router ospf6\n ospf6 router-id 10.9.0.1\nexit\ninterface eth0\n \
-            ipv6 ospf6 area 0\n ipv6 ospf6 network point-to-point\n ipv6 ospf6 hello-interval 1\n \
-            ipv6 ospf6 dead-interval 4\n ipv6 ospf6 retransmit-interval 1\nexit\n";
+        let vrf = vrf_argument(lab.vrf.as_deref());
+        let base = format!(
+            "router ospf6{vrf}\n ospf6 router-id 10.9.0.1\nexit\ninterface eth0\n \
+             ipv6 ospf6 area 0\n ipv6 ospf6 network point-to-point\n ipv6 ospf6 hello-interval 1\n \
+             ipv6 ospf6 dead-interval 4\n ipv6 ospf6 retransmit-interval 1\nexit\n"
+        );
         let required = daemon.required_config_lines(parse_prefix(SERVICE_V6));
         lab.write_file("ospf6d.conf", &format!("{base}{required}"));
         let command = frr_command(lab, "ospf6d");

@@ -256,9 +256,15 @@ fn reload_changes_endpoints_without_restart_or_flap() {
         assert!(!gate_rules().contains("192.0.2.12") && !gate_rules().contains("192.0.2.13"));
         assert_eq!(router.session_history("uplink1", "10.1.0.254"), history);
 
-        let common_hop = format!("{keys}\nnext-hop = '10.1.0.1'");
+        // The first uplink's address must not become the second one's next hop by default.
+        let common_hop = keys.replace("65000:1", "65000:2") + "\nnext-hop = '10.1.0.1'";
         tables = ["192.0.2.10", "192.0.2.11"].map(|ip| address_table(ip, "")).into();
         tables.push(bgp_table(&common_hop, &[FIRST_PEER, SECOND_PEER]));
+        reload(&fixture, &site, &tables).await;
+        router.wait_for_route("uplink2", old, &["(65000,2)", "next_hop: 10.2.0.7"]).await;
+
+        let second_peer = SECOND_PEER.replace(" }", ", next-hop = '10.1.0.1' }");
+        tables[2] = bgp_table(&keys, &[FIRST_PEER, &second_peer]);
         reload(&fixture, &site, &tables).await;
         site.wait_for_web_status("the warning about the second uplink", |status| {
             format!("{:?}", status.routes).contains("belongs to the session with another router")

@@ -1,6 +1,6 @@
 //! A speaker's settings and their validation.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -215,14 +215,30 @@ impl SpeakerConfig {
 
 /// Gives each next hop to the peers of its family that have none. If no peer is of that family, all
 /// peers get it, so that their sessions carry both families.
+///
+/// A next hop that is one session's own address leaves each session its own address. Otherwise all
+/// uplinks would fail with that one. The kernel's routing table tells those addresses.
 pub fn assign_common_next_hops(configs: &mut [SpeakerConfig], next_hops: &[IpAddr]) {
     for hop in next_hops {
+        let source = |c: &SpeakerConfig| c.local_addr.or_else(|| routed_source_address(c.peer));
+        if configs.iter().any(|config| source(config) == Some(*hop)) {
+            continue;
+        }
         let is_same_family = |config: &SpeakerConfig| config.peer.is_ipv4() == hop.is_ipv4();
         let has_own_session = configs.iter().any(is_same_family);
         for config in configs.iter_mut().filter(|c| is_same_family(c) || !has_own_session) {
             config.add_next_hop(*hop);
         }
     }
+}
+
+/// Connecting a UDP socket selects the source address, and sends nothing.
+fn routed_source_address(peer: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 #[cfg(test)]

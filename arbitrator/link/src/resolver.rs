@@ -110,7 +110,7 @@ impl Resolver {
 
     /// Waits only if no address is known, and returns none if the lookup fails. The lookup outlives
     /// a cancelled call, so a later call gets its result.
-    pub(crate) async fn resolve(self: &Arc<Self>, address: &str) -> Vec<SocketAddr> {
+    pub async fn resolve(self: &Arc<Self>, address: &str) -> Vec<SocketAddr> {
         if let Ok(literal) = address.parse() {
             return vec![literal];
         }

@@ -267,7 +267,7 @@ impl Host {
         let (completion_tx, completions) = mpsc::channel(JOURNAL_COMPLETION_QUEUE_CAPACITY);
         // A site that ended would stop its services. An arbitrator's other tenants must not wait.
         if identity.role == tierce_link::Role::Site {
-            self.journal_writer.wait_on_full_disk();
+            self.journal_writer.enable_waiting_for_space();
         }
         // Hold the lock while registering, so that the sender is in the map before the store's
         // first completion arrives.

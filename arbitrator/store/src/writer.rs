@@ -116,7 +116,7 @@ impl Writer {
     /// From now on, a write that needs more space on a full disk waits for it, and does not fail.
     /// All stores wait behind that write, as on a stalled disk (S3). Dropping the writer ends the
     /// wait.
-    pub fn wait_on_full_disk(&self) {
+    pub fn enable_waiting_for_space(&self) {
         self.waits_for_space.store(true, Ordering::Relaxed);
     }
 

@@ -192,6 +192,10 @@ pub const DEFAULT_MAX_DISK_STALL: Duration = Duration::from_secs(30);
 /// How long the main loop waits for a write to the data directory. It is within the blip budget of
 /// every profile.
 pub const BACKGROUND_WRITE_WAIT: Duration = Duration::from_millis(50);
+/// How long a reload waits for its file and the routes' keys. No ticket starts meanwhile.
+pub(crate) const RELOAD_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a reload waits for the addresses of the members' new names.
+pub(crate) const RELOAD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reload waits for the certificate's files. Renewals go on meanwhile.
 pub const CERTIFICATE_RELOAD_WAIT: Duration = Duration::from_secs(1);
 

@@ -202,3 +202,20 @@ fn site_starts_nothing_while_its_freeze_policy_differs_from_ledger() {
     wait_for_status(&cluster, rome, "the start", |_| cluster.resource_runs_at(rome));
     expect_reply(&cluster, rome, &move_request(paris), "done");
 }
+
+#[test]
+fn reload_that_waits_for_its_file_costs_no_lease() {
+    if !has_root_and_dummy_agent() {
+        return;
+    }
+    let [paris, rome] = SITES;
+    let cluster = start_cluster(|_, text| text.replace("metro-fast", "lan"));
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    // Opening a pipe without a writer blocks, as a file on a hung disk does.
+    let path = cluster.temp_path("paris.toml");
+    std::fs::remove_file(&path).unwrap();
+    nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let refused = reload_after_probes(&cluster, paris);
+    assert!(str_field(&refused, "error").contains("the disk is slow"), "{refused}");
+    assert!(cluster.resource_runs_at(paris) && !cluster.resource_runs_at(rome));
+}

@@ -27,6 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Agent;
+use super::config_loader::{find_unreachable_member, load_config};
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
@@ -128,14 +129,15 @@ impl Agent {
 
     /// Applies the configuration file and returns a summary for the operator.
     pub(super) async fn reload_config(&mut self) -> Result<String, ReloadError> {
-        let new = Config::load(&self.shared.config_path).map_err(Box::new)?;
+        let (new, route_backends) =
+            self.renew_while(load_config(self.shared.config_path.clone())).await?;
         let old = self.shared.config();
         let mut refused = old.non_reloadable_changes(&new);
         // After an earlier reload, the old file no longer tells which socket is bound.
         if refused.is_empty()
             && let Some(socket) = self.shared.host.link().local_addr()
-            && old.find_member_unreachable_from(socket).is_none()
-            && let Some(member) = new.find_member_unreachable_from(socket)
+            && let Some(member) =
+                self.renew_while(find_unreachable_member(&old, &new, socket)).await
         {
             refused.push(format!("{member} cannot be reached from {socket}; restart the agent"));
         }
@@ -190,6 +192,7 @@ impl Agent {
             );
             messages.push(format!("this site uses the new addresses; {next}"));
         }
+        self.shared.runner.preload_route_backends(route_backends);
         self.shared.runner.reconfigure(new.tickets.clone(), runner_timing(self.lease_timing, &new));
         // Wait until the runner has applied the new settings. The runner gives commands priority
         // over a reconfiguration, so a later start could otherwise use the old settings.

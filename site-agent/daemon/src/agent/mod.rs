@@ -25,6 +25,7 @@
 mod alarms;
 mod boot_status;
 mod certificate;
+mod config_loader;
 mod config_sync;
 mod copies;
 mod decision_log;

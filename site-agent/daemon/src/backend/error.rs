@@ -67,6 +67,12 @@ pub(crate) enum ReloadError {
     Config(#[from] Box<tierce_config::ConfigError>),
     #[error(transparent)]
     Tenant(#[from] tierce_link::IdentityError),
+    #[error(
+        "the file or one of its key files was not read in time, so nothing has changed; the disk \
+         is slow; when it has recovered: {}",
+        Tierce::ConfigReload
+    )]
+    ReadTimeout,
     /// Each entry explains a change that a running agent cannot apply.
     #[error("{}", .0.join("\n"))]
     UnsupportedChanges(Vec<String>),

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_api::control::RouteView;
-use tierce_config::{BgpConfig, BgpPeerConfig, RouteConfig};
+use tierce_config::{BgpConfig, BgpPeerConfig, Config, RouteConfig, TicketConfig};
 use tierce_routing::{Advertisement, AnnounceError, Announcer, Backend};
 use tierce_ticket::ids::Term;
 use tokio::task::JoinSet;
@@ -40,6 +40,22 @@ pub(crate) enum RouteUpdateError {
     NotStarted(String),
 }
 
+/// The settings and keys of the routes that have a key file, by
+/// [`RouteConfig::speaker_sharing_key`]. An error is the reason for the operator.
+#[derive(Default)]
+pub(crate) struct PreloadedBackends(BTreeMap<String, Result<Backend, String>>);
+
+impl PreloadedBackends {
+    /// Blocks on the file system.
+    pub(crate) fn load(config: &Config) -> Self {
+        let routes = config.tickets.iter().flat_map(TicketConfig::routes);
+        let load = |route: RouteConfig| {
+            (route.speaker_sharing_key(), route.load_backend_settings().map_err(|e| e.to_string()))
+        };
+        Self(routes.filter(RouteConfig::has_key_file).map(load).collect())
+    }
+}
+
 /// This node's announcers, keyed by [`RouteConfig::speaker_sharing_key`].
 #[derive(Default)]
 pub(crate) struct RouteAnnouncers {
@@ -47,6 +63,8 @@ pub(crate) struct RouteAnnouncers {
     /// Started with the first built-in speaker.
     speaker_thread: Option<SpeakerThread>,
     repair: RouteRepairState,
+    /// From the last reload.
+    pub(crate) preloaded_backends: PreloadedBackends,
 }
 
 impl RouteAnnouncers {
@@ -162,20 +180,23 @@ impl RouteAnnouncers {
         }
     }
 
-    /// Reads a key file only at the first attempt. Later ones are left to the repair, because the
-    /// main loop must not wait for a disk.
+    /// Reads a key file only when the agent starts. Later, the reload or the repair reads it,
+    /// because the main loop must not wait for a disk.
     pub(crate) fn get_or_spawn_announcer(
         &mut self,
         route: &RouteConfig,
     ) -> Result<&Announcer, RouteUpdateError> {
         let key = route.speaker_sharing_key();
         if !self.announcers.contains_key(&key) {
-            if let Some(reason) =
-                self.repair.start_errors.get(&key).filter(|_| route.has_key_file())
-            {
-                return Err(RouteUpdateError::NotStarted(reason.clone()));
-            }
-            self.spawn_announcer(&key, route.load_backend_settings()?)?;
+            let start_error = self.repair.start_errors.get(&key).filter(|_| route.has_key_file());
+            let backend = match (self.preloaded_backends.0.get(&key), start_error) {
+                (Some(Ok(backend)), _) => backend.clone(),
+                (Some(Err(reason)), _) | (None, Some(reason)) => {
+                    return Err(RouteUpdateError::NotStarted(reason.clone()));
+                }
+                (None, None) => route.load_backend_settings()?,
+            };
+            self.spawn_announcer(&key, backend)?;
         }
         Ok(&self.announcers[&key])
     }

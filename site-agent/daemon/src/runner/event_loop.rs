@@ -378,6 +378,9 @@ impl RunnerTask {
                     self.load_ticket_settings(&tickets);
                     self.update_reported_readiness();
                 }
+                RunnerRequest::PreloadRouteBackends(backends) => {
+                    self.endpoints.route_announcers.preloaded_backends = backends;
+                }
                 RunnerRequest::Shutdown(reply) => shutdown_reply = Some(reply),
             }
         }

@@ -84,6 +84,7 @@ pub use stop_ticket::{StopTicketError, stop_ticket};
 use crate::backend::{self, SiteBackend};
 use crate::clock;
 use crate::data::driver;
+use crate::routes::PreloadedBackends;
 
 /// The part of a ticket's policy that decides when another site may take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -356,6 +357,7 @@ pub(crate) enum RunnerRequest {
     View(oneshot::Sender<RunnerView>),
     TicketStatus(String, oneshot::Sender<Option<LocalTicketStatus>>),
     Reconfigure(Vec<TicketConfig>, Timing),
+    PreloadRouteBackends(PreloadedBackends),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -437,6 +439,11 @@ impl RunnerHandle {
     /// start, or at once if only its addresses, routes and names change.
     pub fn reconfigure(&self, tickets: Vec<TicketConfig>, timing: Timing) {
         self.send_request(RunnerRequest::Reconfigure(tickets, timing));
+    }
+
+    /// Call this before [`Self::reconfigure`], so that the runner need not read a key file.
+    pub(crate) fn preload_route_backends(&self, backends: PreloadedBackends) {
+        self.send_request(RunnerRequest::PreloadRouteBackends(backends));
     }
 
     /// Stops the runner. Running resources are left to the guard, which stops them when the lease

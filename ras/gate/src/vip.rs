@@ -32,9 +32,15 @@ pub const ANNOUNCE_SCHEDULE: [Duration; 4] = [
 
 const RTM_NEWLINK: u16 = 16;
 const RTM_GETLINK: u16 = 18;
+const RTM_SETLINK: u16 = 19;
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
+const IFLA_AF_SPEC: u16 = 26;
+const IFLA_INET_CONF: u16 = 1;
+const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
+const IFA_F_SECONDARY: u8 = 0x01;
+const IFA_F_DADFAILED: u8 = 0x08;
 const IFA_F_PERMANENT: u8 = 0x80;
 const RT_SCOPE_LINK: u8 = 253;
 const ARPHRD_ETHER: u16 = 1;
@@ -87,6 +93,10 @@ pub struct AssignedAddress {
     pub prefix_len: u8,
     /// The address has no lifetime. That is never true of one that `VipManager` has set.
     pub is_permanent: bool,
+    /// IPv4 only: an earlier address of the interface is in the same subnet.
+    is_secondary: bool,
+    /// IPv6 only: the kernel has found a duplicate, and does not use the address.
+    has_failed_dad: bool,
     is_link_local: bool,
     link_index: u32,
 }
@@ -94,6 +104,25 @@ pub struct AssignedAddress {
 impl AssignedAddress {
     pub fn is_on(&self, link: Link) -> bool {
         self.link_index == link.index
+    }
+
+    /// Returns true if this is the primary IPv4 address of the subnet in which `other` is a
+    /// secondary one. The primary address is the source of the host's connections.
+    pub fn is_primary_for(&self, other: &Self) -> bool {
+        let subnet = |address: &Self| match address.ip {
+            IpAddr::V4(ip) => {
+                let host_bits = 32 - u32::from(address.prefix_len);
+                Some((address.link_index, host_bits, u64::from(ip.to_bits()) >> host_bits))
+            }
+            IpAddr::V6(_) => None,
+        };
+        !self.is_secondary && other.is_secondary && subnet(self) == subnet(other)
+    }
+
+    /// Returns true if `add_address` with `prefix_len` would not make this address work, so that
+    /// it must be deleted first. An interface has an IPv6 address only once.
+    pub fn blocks_assignment(&self, prefix_len: u8) -> bool {
+        self.has_failed_dad || self.ip.is_ipv6() && self.prefix_len != prefix_len
     }
 }
 
@@ -193,7 +222,7 @@ impl VipManager {
         .map_err(errno_mapper("set the address"))
     }
 
-    /// Removes the address. Succeeds if the address is already absent.
+    /// Removes the address, but no other one of its subnet. Succeeds if it is already absent.
     ///
     /// # Errors
     ///
@@ -204,10 +233,31 @@ impl VipManager {
         address: IpAddr,
         prefix_len: u8,
     ) -> Result<(), VipError> {
+        if address.is_ipv4() && prefix_len < 32 {
+            self.promote_secondaries(link).map_err(errno_mapper("keep the other addresses"))?;
+        }
         match self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None) {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
             Err(errno) => Err(errno_mapper("remove the address")(errno)),
         }
+    }
+
+    /// Without this setting, the kernel removes a subnet's other addresses with its primary one.
+    fn promote_secondaries(&mut self, link: Link) -> Result<(), Errno> {
+        let seq = self.route_socket.next_seq();
+        let mut header = [0; 16];
+        header[4..8].copy_from_slice(&link.index.to_ne_bytes());
+        let out = &mut self.route_socket.request_buffer;
+        out.clear();
+        out.start_message(RTM_SETLINK, NLM_F_REQUEST | NLM_F_ACK, seq, &header);
+        out.put_nested(IFLA_AF_SPEC, |out| {
+            out.put_nested(libc::AF_INET as u16, |out| {
+                out.put_nested(IFLA_INET_CONF, |out| {
+                    out.put_attr(IPV4_DEVCONF_PROMOTE_SECONDARIES, &1u32.to_ne_bytes());
+                });
+            });
+        });
+        self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
     }
 
     fn send_address_request(
@@ -249,7 +299,11 @@ impl VipManager {
             cache_info[..4].copy_from_slice(&preferred_secs.to_ne_bytes());
             cache_info[4..8].copy_from_slice(&lifetime_secs.to_ne_bytes());
             out.put_attr(6, &cache_info); // IFA_CACHEINFO
-            out.put_attr(8, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes()); // IFA_FLAGS
+            // Only a subnet's primary IPv4 address brings its route. The service address is that
+            // one whenever the host's own address comes later, as after a loss of carrier.
+            let may_route_subnet = address.is_ipv4() && link.mac.is_some();
+            let flags = if may_route_subnet { 0 } else { IFA_F_NODAD | IFA_F_NOPREFIXROUTE };
+            out.put_attr(8, &flags.to_ne_bytes()); // IFA_FLAGS
         }
         // rtnetlink has no batch envelope, so pass a sequence number that no pending request uses.
         self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
@@ -305,6 +359,8 @@ fn dump_addresses(route: &mut NetlinkSocket) -> Result<Vec<AssignedAddress>, Vip
                 ip,
                 prefix_len,
                 is_permanent: flags & IFA_F_PERMANENT != 0,
+                is_secondary: ip.is_ipv4() && flags & IFA_F_SECONDARY != 0,
+                has_failed_dad: flags & IFA_F_DADFAILED != 0,
                 is_link_local: scope == RT_SCOPE_LINK,
                 link_index: u32::from_ne_bytes(index),
             });

@@ -13,6 +13,7 @@ use tierce_ticket::holder::StopReason;
 use crate::runner::rig::{
     RunnerFixture, TestRunner, WAIT_TIMEOUT, build_runtime, dummy_ticket_toml,
 };
+use crate::runner_endpoints::enter_new_network_namespace;
 
 const PROGRAMS: &[&str] = &["/usr/sbin/bird", "/usr/sbin/birdc", "/usr/sbin/nft"];
 
@@ -347,5 +348,36 @@ fn changed_address_is_restored_at_holder_and_named_at_standby() {
         run_shell(&format!("ip address delete {v4} dev eth2"));
         wait_for_finding(&site, "").await;
         assert!(!has_address(v4) && !has_address(v6), "a standby restores nothing");
+    });
+}
+
+#[test]
+fn service_address_leaves_the_subnet_to_the_host_and_replaces_a_failed_duplicate() {
+    if !has_root_and_programs(PROGRAMS) {
+        return;
+    }
+    enter_new_network_namespace();
+    run_shell(
+        "ip link add svc up type veth peer name other; ip link set other up
+         ip address add fd00::100/64 dev other nodad; ip address add fd00::100/64 dev svc",
+    );
+    let addresses = || run_shell("ip -o address show dev svc");
+    tierce_tests::wait::wait_for("DAD", WAIT_TIMEOUT, || addresses().contains("dadfailed"));
+    let tables = [("10.9.0.100", 24), ("fd00::100", 64)].map(|(ip, length)| {
+        address_table(ip, &format!("prefix = {length}")).replace("eth1", "svc")
+    });
+    let fixture = RunnerFixture::new("off", &web_ticket(&tables));
+    build_runtime().block_on(async {
+        let mut site = start_web(&fixture).await;
+        wait_until("a usable IPv6 address", || !addresses().contains("dadfailed")).await;
+        // The host's address comes second, as it does after its interface has bounced.
+        let route = || run_shell("ip route show 10.9.0.0/24");
+        assert!(!route().is_empty());
+        run_shell("ip address add 10.9.0.1/24 dev svc");
+        wait_until("the host's route", || route().trim_end().ends_with("src 10.9.0.1")).await;
+        wait_until("the service address", || has_address("10.9.0.100/24")).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
+        assert!(has_address("10.9.0.1/24") && !has_address("10.9.0.100/24"));
     });
 }

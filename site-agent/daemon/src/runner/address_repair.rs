@@ -132,10 +132,17 @@ impl AddressWriter {
             return Ok(());
         }
         let mut copies = self.assigned.iter().filter(|a| a.ip == ip && a.is_on(link));
-        let is_intact = copies.clone().any(|a| a.prefix_len == prefix_len && !a.is_permanent);
-        // An interface has an IPv6 address only once, and its prefix length cannot be replaced.
-        if let Some(other) = copies.find(|a| ip.is_ipv6() && a.prefix_len != prefix_len) {
-            self.vip.delete_address(link, ip, other.prefix_len)?;
+        let mut is_intact = copies.clone().any(|a| a.prefix_len == prefix_len && !a.is_permanent);
+        // Once it is added again, the service address comes after the host's own one.
+        let displaces_host_address = |copy: &AssignedAddress| {
+            let mut secondaries = self.assigned.iter().filter(|other| copy.is_primary_for(other));
+            secondaries.any(|other| !self.target.records().held.contains_key(&other.ip))
+        };
+        if let Some(copy) =
+            copies.find(|a| a.blocks_assignment(prefix_len) || displaces_host_address(a))
+        {
+            self.vip.delete_address(link, ip, copy.prefix_len)?;
+            is_intact = false;
         }
         let lifetime = if refresh.outlives_lease {
             INFINITE_ADDRESS_LIFETIME

@@ -1,5 +1,6 @@
 //! One HTTP request to one address of a host. It blocks.
 
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,6 +14,9 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use crate::url::Protocol;
 use crate::{Probe, ProbeError, RequestFailure};
+
+/// The rest of a longer body is not read.
+const MAX_BODY_BYTES: u64 = 64 * 1024;
 
 /// Connects to one address, while the `Host` header and the certificate's name follow the URL.
 #[derive(Debug)]
@@ -31,8 +35,8 @@ impl Resolver for FixedResolver {
     }
 }
 
-/// Expects a status of 2xx or 3xx, and follows no redirect. The outer error means that no request
-/// was sent.
+/// Expects a status of 2xx or 3xx with its body, and follows no redirect. The outer error means
+/// that no request was sent.
 pub(crate) fn get(
     probe: &Probe,
     address: SocketAddr,
@@ -58,7 +62,15 @@ pub(crate) fn get(
     let config = config.timeout_global(Some(timeout)).build();
     let agent = Agent::with_parts(config, DefaultConnector::new(), FixedResolver(address));
     let response = agent.get(probe.url.to_string()).header("Connection", "close").call();
-    Ok(match response.map(|response| response.status().as_u16()) {
+    let status = response.and_then(|response| {
+        let status = response.status().as_u16();
+        if status < 400 {
+            let mut body = response.into_body().into_reader().take(MAX_BODY_BYTES);
+            std::io::copy(&mut body, &mut std::io::sink())?;
+        }
+        Ok(status)
+    });
+    Ok(match status {
         Ok(200..=399) => Ok(()),
         Ok(status) => Err(RequestFailure::HttpStatus(status)),
         Err(ureq::Error::Timeout(_)) => Err(RequestFailure::Timeout),

@@ -122,3 +122,15 @@ async fn https_checks_the_name_against_the_given_authorities() {
     let error = https("one.shop.test", "/nonexistent".as_ref()).run().await.unwrap_err();
     assert!(!error.is_conclusive(), "{error}");
 }
+
+#[tokio::test]
+async fn http_needs_the_body_too() {
+    let (listener, port) = listen();
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        respond(&mut stream, "HTTP/1.1 200 OK\r\nContent-Length: 2");
+    });
+    let result = probe(&format!("http://127.0.0.1:{port}/")).run().await;
+    assert!(result.is_err_and(|error| error.is_conclusive()));
+    server.join().unwrap();
+}

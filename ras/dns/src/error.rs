@@ -236,7 +236,8 @@ impl Diagnose for DnsError {
                     .with_effect("nothing was written")
                     .with_remedy(remedy!(
                         "allow its key to change A and AAAA of the name and TXT of _ticket.{name} \
-                     (BIND: update-policy, Knot: acl, PowerDNS: TSIG-ALLOW-DNSUPDATE)"
+                     (BIND: update-policy, Knot: acl, PowerDNS: TSIG-ALLOW-DNSUPDATE), or thaw a \
+                     frozen zone"
                     ))
             }
             Self::Truncated { server } => Diagnosis::new(format!(

@@ -8,7 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_routing_daemons::{IpNet, PreflightGrade, Route, RouterError, RoutingProtocol};
+use tierce_routing_daemons::{
+    DaemonSettings, IpNet, PreflightGrade, Route, RouterError, RoutingProtocol,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -27,6 +29,11 @@ const POST_UPDATE_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// OSPF may hold a change back for 5 s, and BIRD adds its tick. Until then, a difference is normal.
 const OSPF_SETTLE_TIME: Duration = Duration::from_secs(7);
 const EXPORT_CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// Between two checks of the exports, one cheap query notices a deleted route. A reload of FRR and
+/// a restart of systemd-networkd both delete it.
+const PRESENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// With many prefixes, the interval grows so that these queries stay this far apart.
+const MIN_PRESENCE_QUERY_GAP: Duration = Duration::from_millis(50);
 const MAX_QUEUED_REPAIRS: usize = 256;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -64,6 +71,8 @@ impl RouteReconciler {
                 RoutingProtocol::Bgp => POST_UPDATE_CHECK_DELAY,
                 RoutingProtocol::Ospf => OSPF_SETTLE_TIME,
             },
+            checks_presence: !matches!(config.daemon, DaemonSettings::ExaBgp(_)),
+            prefix_count: 0,
             status_tx,
             repair_tx,
         };
@@ -115,6 +124,8 @@ struct PrefixState {
     sent_at: Instant,
     /// The time of the next update if one is needed, and otherwise of the next check.
     due_at: Instant,
+    /// Set while the daemon had the route at the last check.
+    presence_check_at: Option<Instant>,
     has_failed: bool,
     drift_tracker: DriftTracker,
 }
@@ -127,9 +138,14 @@ impl PrefixState {
             target,
             sent_at: now,
             due_at: now,
+            presence_check_at: None,
             has_failed: false,
             drift_tracker: DriftTracker::default(),
         }
+    }
+
+    fn wake_at(&self) -> Instant {
+        self.presence_check_at.map_or(self.due_at, |at| at.min(self.due_at))
     }
 }
 
@@ -137,6 +153,9 @@ struct ReconcilerTask {
     connection: LazyDaemonConnection,
     daemon_name: &'static str,
     settle_time: Duration,
+    /// False for ExaBGP, whose queries are slow.
+    checks_presence: bool,
+    prefix_count: u32,
     status_tx: watch::Sender<BTreeMap<IpNet, RouteStatus>>,
     repair_tx: mpsc::Sender<(IpNet, RouteDrift)>,
 }
@@ -162,21 +181,47 @@ impl ReconcilerTask {
             }
             // Updates that are due go before checks that are due.
             let now = Instant::now();
-            let next = states.iter_mut().min_by_key(|(_, s)| (s.due_at.max(now), s.is_sent));
+            self.prefix_count = u32::try_from(states.len()).unwrap_or(u32::MAX);
+            let next = states
+                .iter_mut()
+                .min_by_key(|(_, s)| (s.wake_at().max(now), s.is_sent, s.wake_at()));
             match next {
                 Some((prefix, state)) if state.due_at <= now => {
                     self.update_or_check_prefix(*prefix, state).await;
                 }
+                Some((prefix, state)) if state.wake_at() <= now => {
+                    self.check_presence(*prefix, state).await;
+                }
                 Some((_, state)) => tokio::select! {
                     _ = changes.changed() => {}
-                    () = sleep_until(state.due_at) => {}
+                    () = sleep_until(state.wake_at()) => {}
                 },
                 None => drop(changes.changed().await),
             }
         }
     }
 
+    fn next_presence_check(&self) -> Option<Instant> {
+        let interval = PRESENCE_CHECK_INTERVAL.max(MIN_PRESENCE_QUERY_GAP * self.prefix_count);
+        self.checks_presence.then(|| Instant::now() + interval)
+    }
+
+    /// Brings the check of the exports forward unless the daemon still has the route.
+    async fn check_presence(&mut self, prefix: IpNet, state: &mut PrefixState) {
+        let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
+        let is_present = match self.connection.get_or_connect(deadline).await {
+            Ok(router) => router.originates(prefix, deadline).await == Ok(true),
+            Err(_) => false,
+        };
+        if is_present {
+            state.presence_check_at = self.next_presence_check();
+        } else {
+            state.due_at = Instant::now();
+        }
+    }
+
     async fn update_or_check_prefix(&mut self, prefix: IpNet, state: &mut PrefixState) {
+        state.presence_check_at = None;
         let result = if state.is_sent {
             self.check_exports(prefix, state).await
         } else {
@@ -253,6 +298,9 @@ impl ReconcilerTask {
             text: drift.describe(self.daemon_name, prefix),
         }));
         self.publish_status(prefix, status);
+        if is_originated && matches!(state.target, DesiredRoute::Route(Some(_))) {
+            state.presence_check_at = self.next_presence_check();
+        }
         Ok(())
     }
 

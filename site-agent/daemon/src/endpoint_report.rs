@@ -138,7 +138,7 @@ impl<'a> EndpointsByKind<'a> {
     /// Returns what `other` has and this site needs, and the table that would provide it.
     fn find_gap(&self, other: &Self) -> Option<(String, &'static str)> {
         if let Some(name) = other.names.difference(&self.names).next() {
-            return Some((format!("the name {name}"), "[ticket.dns]"));
+            return Some((format!("the name {name}"), "[[ticket.dns]]"));
         }
         // Names may lead clients to addresses that belong to this site alone.
         let is_shared = |ip: &IpAddr| {
@@ -150,7 +150,7 @@ impl<'a> EndpointsByKind<'a> {
         }
         let has_address = |wanted: &IpNet| self.addresses.iter().any(|a| a.addr() == wanted.addr());
         if let Some(address) = find_missing(&self.addresses, &other.addresses, has_address) {
-            return Some((format!("the address {}", address.addr()), "[ticket.address]"));
+            return Some((format!("the address {}", address.addr()), "[[ticket.address]]"));
         }
         // The site in whose subnet an address lies needs no route for it. A table that is the same
         // at both sites is no sign of that, because it may be a copy.

@@ -212,3 +212,47 @@ fn corrected_bgp_key_file_brings_the_session_up() {
         site.wait_for_web_status("the session", |status| status.routes[0].peers[0].up).await;
     });
 }
+
+#[test]
+fn first_bgp_key_applies_once_the_router_has_ended_the_session() {
+    if !has_root_and_programs(&["/usr/sbin/bird"]) {
+        return;
+    }
+    enter_new_network_namespace();
+    let key_file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&key_file, "secret").unwrap();
+    let ticket = format!(
+        "[[ticket]]\nname = 'web'\n[ticket.bgp]\nlocal-as = 65001\nrouter-id = '10.0.0.1'\n\
+         prefix = '{PREFIX}'\nnext-hop = '192.0.2.1'\n[[ticket.bgp.peer]]\n\
+         address = '127.0.0.2:179'\nas = 65000\n"
+    );
+    let fixture = RunnerFixture::new("off", &ticket);
+    let start_router = |options: &str| {
+        let config = format!(
+            "router id 10.0.0.2; protocol device {{}}\nprotocol bgp {{ local 127.0.0.2 as 65000; \
+             neighbor 127.0.0.1 as 65001; multihop; passive; {options} \
+             ipv4 {{ import all; export none; }}; }}\n"
+        );
+        std::fs::write(fixture.path("bird.conf"), config).unwrap();
+        let mut bird = Command::new("/usr/sbin/bird");
+        bird.current_dir(fixture.dir.path()).args(["-f", "-c", "bird.conf", "-s", "bird.ctl"]);
+        KillOnDrop(bird.spawn().unwrap())
+    };
+    let router = start_router("");
+    build_runtime().block_on(async {
+        let site = fixture.start_runner();
+        site.spawn_lease_renewal();
+        site.start_web_ticket(7);
+        site.wait_for_web_status("the route", |s| s.routes[0].peers[0].metric.is_some()).await;
+        fixture.write_config(&format!("{ticket}key-file = '{}'\n", key_file.path().display()));
+        let config = fixture.load_config();
+        site.handle.reconfigure(config.tickets.clone(), config.timing());
+        site.wait_for_web_status("the waiting change", |s| s.has_pending_settings).await;
+        drop(router);
+        let _router = start_router("password \"secret\";");
+        site.wait_for_web_status("the route with the key", |status| {
+            !status.has_pending_settings && status.routes[0].peers[0].metric.is_some()
+        })
+        .await;
+    });
+}

@@ -235,6 +235,17 @@ pub(crate) fn spawn_emergency_withdrawals(
     tasks
 }
 
+/// Returns true if both lists name the same BGP peers and OSPF interfaces.
+pub(crate) fn have_same_routers(old: &[RouteConfig], new: &[RouteConfig]) -> bool {
+    let routers = |route: &RouteConfig| match route {
+        RouteConfig::Bgp(bgp) => bgp.peers.iter().map(|peer| peer.address.to_string()).collect(),
+        RouteConfig::Ospf(ospf) => vec![ospf.interface.clone()],
+        RouteConfig::Router(_) => Vec::new(),
+    };
+    let [old, new] = [old, new].map(|all| all.iter().flat_map(routers).collect::<BTreeSet<_>>());
+    !old.is_empty() && old == new
+}
+
 /// Returns true if `new` goes on using the session that `old` has with the router `peer_name`.
 fn keeps_session(old: &RouteConfig, new: &RouteConfig, peer_name: &str) -> bool {
     let bgp_session = |bgp: &BgpConfig| {

@@ -14,6 +14,7 @@ use super::RunPhase;
 use super::endpoints::{EndpointError, Endpoints, is_gated, prefix_length};
 use super::event_loop::{ManagedTicket, RunnerTask};
 use super::settings::TicketSettings;
+use crate::routes::have_same_routers;
 
 #[derive(Default)]
 pub(super) enum EndpointReload {
@@ -21,6 +22,8 @@ pub(super) enum EndpointReload {
     Idle,
     /// Waits until the ticket runs.
     Due,
+    /// Waits until the routers end the sessions, as they do when they get a key.
+    AwaitsSessionLoss,
     /// The next reload or the next stop ends this state.
     Failed(String),
 }
@@ -106,12 +109,18 @@ impl RunnerTask {
         );
         let would_interrupt =
             self.endpoints.route_announcers.would_interrupt(&current.routes, &new.routes);
+        let keeps_routers = have_same_routers(&current.routes, &new.routes);
         self.tickets[index].endpoint_reload = EndpointReload::Idle;
         if !is_applicable {
             return;
         }
         if would_interrupt {
-            let message = "the new routes wait for the next start: they keep no working session";
+            let message = if keeps_routers {
+                self.tickets[index].endpoint_reload = EndpointReload::AwaitsSessionLoss;
+                "the new routes wait for the next start, or until the routers end their sessions"
+            } else {
+                "the new routes wait for the next start: they keep no working session"
+            };
             return self.log_and_record_warning(index, message);
         }
         let prepared = self.endpoints.prepare_reloaded(&new);
@@ -143,6 +152,21 @@ impl RunnerTask {
                 self.log_and_record_warning(index, &message);
                 self.tickets[index].endpoint_reload = EndpointReload::Failed(error.to_string());
             }
+        }
+    }
+
+    /// Applies a change that has waited for working sessions, once they are gone.
+    pub(super) fn apply_endpoints_after_session_loss(&mut self, now: HolderTime, index: usize) {
+        let entry = &mut self.tickets[index];
+        if let (EndpointReload::AwaitsSessionLoss, Some(pending)) =
+            (&entry.endpoint_reload, &entry.pending_settings)
+            && !self
+                .endpoints
+                .route_announcers
+                .would_interrupt(&entry.settings.routes, &pending.routes)
+        {
+            entry.endpoint_reload = EndpointReload::Due;
+            self.apply_pending_endpoints(now, index);
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) fn build_guard_link(config: &Config, timing: &Timing) -> GuardLink {
 /// Reports an agent or a guard that still runs the program from before an upgrade.
 pub(super) fn replaced_program_finding(is_guard_replaced: bool) -> Option<Finding> {
     let (daemon, next) = if program::is_replaced(std::process::id()) {
-        ("agent", remedy!("tierce-agent restart"))
+        ("agent", remedy!("tierce-agent restart; it says if a ticket must move first"))
     } else if is_guard_replaced {
         ("guard", remedy!("move the tickets away, then: tierce-agent restart"))
     } else {

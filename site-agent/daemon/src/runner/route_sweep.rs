@@ -24,6 +24,7 @@ impl RunnerTask {
             return;
         }
         for index in 0..self.tickets.len() {
+            self.apply_endpoints_after_session_loss(now, index);
             let (settings, machine) =
                 (&self.tickets[index].settings, &self.tickets[index].state_machine);
             let is_stopping_under_lease = || {

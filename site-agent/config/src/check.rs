@@ -290,6 +290,10 @@ impl ConfigChecker {
             let hint = "name a [[member]] whose role is arbitrator";
             self.report_error("[cluster] arbitrator", format!("{name} is not an arbitrator"), hint);
         }
+        if cluster.arbitrator.is_some() && cluster.two_node == Some(true) {
+            let message = "a site with `two-node` asks no arbitrator";
+            self.report_error("[cluster] two-node", message, "remove `two-node`");
+        }
         if cluster.metrics_address.is_some_and(|address| {
             !address.ip().is_loopback() || Some(address) == config.metrics_address
         }) {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tierce_cluster::limits::FENCING_TURN;
 use tierce_cluster::settings::{REVOKE_LEAD_TIME, SBD_WATCHDOG_FACTOR, Timing as RingTiming};
 use tierce_ticket::timing::{Profile, Timing, format_exact_duration};
 
@@ -19,6 +20,8 @@ const MIN_AGENT_START_TIME: Duration = Duration::from_millis(150);
 /// The old agent's unanswered renewal takes one. The new agent takes two for its connections, two
 /// for its hello and the ledger's tail, two for its session, and one for its first renewal.
 const ROUND_TRIPS_PER_AGENT_CHANGE: u32 = 8;
+/// A tied half takes one for its connection to the arbitrator, and one for the verdict.
+const ROUND_TRIPS_PER_VERDICT: u32 = 2;
 
 /// The terms of I6 for one site of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,14 +30,20 @@ pub struct NodeTiming {
     pub token: Duration,
     lease: Timing,
     is_two_node: bool,
+    asks_arbitrator: bool,
 }
 
 impl NodeTiming {
     /// Returns the longest token timeout that I6 allows. If there is none, the result does not
     /// [hold](Self::holds).
     pub fn longest(lease: &Timing) -> Self {
-        Self { token: RingTiming::MAX_TOKEN_TIMEOUT, lease: *lease, is_two_node: false }
-            .shorten_until(Self::holds)
+        Self {
+            token: RingTiming::MAX_TOKEN_TIMEOUT,
+            lease: *lease,
+            is_two_node: false,
+            asks_arbitrator: false,
+        }
+        .shorten_until(Self::holds)
     }
 
     fn shorten_until(mut self, fits: impl Fn(&Self) -> bool) -> Self {
@@ -64,14 +73,21 @@ impl NodeTiming {
     }
 
     /// Returns the longest round trip to the other voters with which the change of the acting node
-    /// ends in time. It is at least an eighth of `rtt_max` if I6 holds.
+    /// ends in time. It is at least a tenth of `rtt_max` if I6 holds.
     pub fn max_round_trip(&self) -> Duration {
         let available = self.blip_budget() + 2 * self.lease.rtt_max + self.lease.retry_interval();
         let used = self.reformation_time()
             + self.fencing_time()
             + self.agent_start_time()
             + self.delegation_loss();
-        round_down_to_ms(available.saturating_sub(used) / ROUND_TRIPS_PER_AGENT_CHANGE)
+        let verdict = ROUND_TRIPS_PER_VERDICT * u32::from(self.asks_arbitrator);
+        round_down_to_ms(available.saturating_sub(used) / (ROUND_TRIPS_PER_AGENT_CHANGE + verdict))
+    }
+
+    /// Returns the longest fencing that the lease outlasts, or `None` if it never waits for one.
+    pub fn max_fencing_time(&self) -> Option<Duration> {
+        let spare = self.blip_budget().saturating_sub(self.max_renewal_gap());
+        self.is_two_node.then(|| round_down_to_ms(self.fencing_time() + spare))
     }
 
     fn blip_budget(&self) -> Duration {
@@ -186,14 +202,14 @@ impl Config {
     }
 
     fn derive_node_timing(&self, lease: Timing) -> NodeTiming {
-        let is_two_node = self.cluster.as_ref().is_some_and(|c| c.two_node == Some(true));
+        let (is_two_node, asks_arbitrator) = (self.is_two_node(), self.tie_arbitrator().is_some());
         // SBD never forces a nervous ring. `check_sbd` asks for a longer watchdog timeout instead.
         let fits_sbd = |nodes: &NodeTiming| {
             self.sbd.is_none()
                 || nodes.token <= RingTiming::default().token_timeout
                 || nodes.ring().vote_binding_duration() * SBD_WATCHDOG_FACTOR <= lease.watchdog
         };
-        NodeTiming { is_two_node, ..NodeTiming::longest(&lease) }
+        NodeTiming { is_two_node, asks_arbitrator, ..NodeTiming::longest(&lease) }
             .shorten_until(|nodes| nodes.holds() && fits_sbd(nodes))
     }
 
@@ -213,6 +229,23 @@ impl Config {
 }
 
 impl ConfigChecker {
+    fn check_fencing_turn(&mut self, config: &Config, nodes: &NodeTiming) {
+        let Some(limit) = nodes.max_fencing_time().filter(|limit| *limit <= FENCING_TURN) else {
+            return;
+        };
+        let [turn, limit] = [FENCING_TURN, limit].map(format_exact_duration);
+        let message = format!(
+            "two nodes without an arbitrator: if the node that serves hangs, the other one waits \
+             {turn} before it fences, but the lease outlasts only {limit}"
+        );
+        let longer_lease = config.suggest_longer_lease(|lease| {
+            config.node_timing_for(lease).max_fencing_time() > Some(FENCING_TURN)
+        });
+        let alternative = longer_lease.map(|line| format!(", or write {line}")).unwrap_or_default();
+        let hint = format!("use an arbitrator, without `two-node`{alternative}");
+        self.report_warning("[cluster] two-node", message, hint);
+    }
+
     pub(crate) fn check_node_timing(&mut self, config: &Config) {
         // Lease times are shared, so they must also suit another site's nodes.
         if config.members.iter().all(|member| member.nodes.is_empty())
@@ -222,7 +255,7 @@ impl ConfigChecker {
         }
         let nodes = config.node_timing_for(self.timing);
         if nodes.holds() {
-            return;
+            return self.check_fencing_turn(config, &nodes);
         }
         let message = format!(
             "I6: the loss of one node would end the lease of a site with `nodes`: {}",
@@ -258,7 +291,8 @@ mod tests {
 
     const NODES: &str = "node = 'n1'\nmember = [{ name = 's', role = 'site', nodes = [\
         { name = 'n1', id = 1, addresses = ['10.0.0.1'] }, \
-        { name = 'n2', id = 2, addresses = ['10.0.0.2'] }] }]";
+        { name = 'n2', id = 2, addresses = ['10.0.0.2'] }] }, \
+        { name = 'a', role = 'arbitrator', addresses = ['10.0.0.3:1'] }]";
     const PACEMAKER: &str = "cluster.manager = 'pacemaker'\n\
         member = [{ name = 's', role = 'site', addresses = ['10.0.0.1:1'] }]";
 

@@ -11,6 +11,7 @@ use tierce_cluster::settings::{
 };
 use tierce_guard::LastResortSpec;
 use tierce_guard_client::GuardMode;
+use tierce_ticket::configuration::Role;
 use toml::Value;
 
 use crate::types::{
@@ -52,6 +53,30 @@ impl Config {
         self.local_member().map_or(&[], |member| &member.nodes)
     }
 
+    fn local_site_votes(&self) -> impl Iterator<Item = u32> {
+        self.local_site_nodes().iter().map(|node| node.votes.unwrap_or(1))
+    }
+
+    fn named_or_first_arbitrator(&self) -> Option<&MemberConfig> {
+        let named = self.cluster.as_ref().and_then(|cluster| cluster.arbitrator.as_ref());
+        let arbitrators = self.members.iter().filter(|member| member.role == Role::Arbitrator);
+        arbitrators.filter(|m| named.is_none_or(|name| *name == m.name)).min_by_key(|m| &m.name)
+    }
+
+    /// True if both nodes of this site keep their quorum in a split, and fencing decides.
+    pub(crate) fn is_two_node(&self) -> bool {
+        self.cluster.as_ref().and_then(|cluster| cluster.two_node).unwrap_or_else(|| {
+            self.local_site_votes().eq([1, 1]) && self.named_or_first_arbitrator().is_none()
+        })
+    }
+
+    /// Returns the arbitrator that decides between two halves of this site, if it can split evenly.
+    pub(crate) fn tie_arbitrator(&self) -> Option<&MemberConfig> {
+        let votes: u32 = self.local_site_votes().fold(0, u32::saturating_add);
+        let can_tie = votes > 0 && votes.is_multiple_of(2) && !self.is_two_node();
+        self.named_or_first_arbitrator().filter(|_| can_tie)
+    }
+
     /// Fills in the defaults that depend on other keys.
     pub(crate) fn fill_derived_defaults(&mut self) {
         if self.root_ticket().is_some() {
@@ -90,7 +115,6 @@ impl Config {
             addresses: node.addresses.clone(),
             votes: node.votes.unwrap_or(1),
         };
-        let arbitrator = self.members.iter().find(|m| cluster.arbitrator.as_ref() == Some(&m.name));
         let defaults = self.sbd.as_ref().map_or_else(GuardSettings::default, |sbd| GuardSettings {
             sbd_disks: Some(sbd.disks.clone()),
             sbd_site: Some(format!("{}/{}", self.tenant, self.site)),
@@ -103,9 +127,10 @@ impl Config {
             key_files: cluster.key_files.unwrap_or_else(|| vec![self.data.join("site.key")]),
             metrics_address: cluster.metrics_address,
             token_ms: self.node_timing().map(|nodes| nodes.token.as_millis() as u64),
-            two_node: cluster.two_node == Some(true),
-            wait_for_all: cluster.wait_for_all == Some(true),
-            tie_breaker: cluster.tie_breaker == Some(true),
+            two_node: self.is_two_node(),
+            max_fencing_ms: self
+                .node_timing()
+                .and_then(|nodes| Some(nodes.max_fencing_time()?.as_millis() as u64)),
             ocf_root: self.ocf_root.clone(),
             fence_agent_dir: cluster.fence_agent_dir,
             guard: GuardSettings {
@@ -116,7 +141,7 @@ impl Config {
                 ..defaults
             },
             dump: cluster.dump.map(DumpSettings::from),
-            arbitrator: arbitrator.map(|member| ArbitratorSettings {
+            arbitrator: self.tie_arbitrator().map(|member| ArbitratorSettings {
                 name: member.name.clone(),
                 addresses: member.addresses.clone(),
                 pki_dir: self.pki_dir(),
@@ -147,8 +172,6 @@ pub fn node_settings_to_toml_fragments(settings: &NodeSettings) -> String {
         metrics_address: settings.metrics_address,
         token_ms: settings.token_ms,
         two_node: if_enabled(settings.two_node),
-        wait_for_all: if_enabled(settings.wait_for_all),
-        tie_breaker: if_enabled(settings.tie_breaker),
         arbitrator: settings.arbitrator.as_ref().map(|arbitrator| arbitrator.name.clone()),
         fence_agent_dir: settings.fence_agent_dir.clone(),
         guard_margin_ms: Some(settings.guard.margin_ms).filter(|ms| *ms != defaults.margin_ms),
@@ -235,9 +258,24 @@ mod tests {
     }
 
     #[test]
+    fn arbitrator_breaks_ties_by_default() {
+        let plain = MULTI_NODE_TOML.replace("cluster = { arbitrator = \"zurich\" }\n", "");
+        let without_arbitrator = &plain[..plain.find("[[member]]\nname = \"zurich").unwrap()];
+        for (text, arbitrator, two_node) in [
+            (plain.as_str(), Some("zurich"), false),
+            (&format!("cluster.two-node = true\n{plain}"), None, true),
+            (without_arbitrator, None, true),
+            (&plain.replace("id = 2,", "id = 2, votes = 2,"), None, false),
+        ] {
+            let node = parse_config(text).unwrap().node_settings().unwrap();
+            assert_eq!(node.arbitrator.map(|a| a.name).as_deref(), arbitrator, "{text}");
+            assert_eq!((node.two_node, node.max_fencing_ms.is_some()), (two_node, two_node));
+        }
+    }
+
+    #[test]
     fn formatted_node_settings_round_trip() {
-        let text = MULTI_NODE_TOML
-            .replace("{ arbitrator", "{ token-ms = 900, wait-for-all = true, arbitrator");
+        let text = MULTI_NODE_TOML.replace("{ arbitrator", "{ token-ms = 900, arbitrator");
         let old =
             parse_config(&text.replace("id = 2,", "id = 2, votes = 3,")).unwrap().node_settings();
         let keys = node_settings_to_toml_fragments(old.as_ref().unwrap());
@@ -290,6 +328,7 @@ mod tests {
             ("\"10.1.0.2:5500\"", "\"10.1.0.1:5500\"", "twice"),
             ("arbitrator = \"zurich\"", "arbitrator = \"rome\"", "not an arbitrator"),
             ("arbitrator = \"zurich\"", "manager = \"pacemaker\"", "Pacemaker"),
+            ("{ arbitrator", "{ two-node = true, arbitrator", "asks no arbitrator"),
             ("site = \"paris\"", "site = \"zurich\"", "lists no nodes"),
         ] {
             let message =

@@ -11,7 +11,7 @@ use std::path::Path;
 use nix::unistd::User;
 use tierce_link::pki::{CRL_FILE, KEY_FILE, MemberCredentials};
 use tierce_link::{Ca, PkiError};
-use tierce_remedy::Verb;
+use tierce_remedy::{Tierce, Verb};
 use tierce_store::secret;
 use tierce_trace::is_secret_key;
 
@@ -76,8 +76,15 @@ pub fn check_referenced_files(config: &Config, file: &Path) -> Vec<Diagnostic> {
     for key in config.node_settings().into_iter().flat_map(|node| node.key_files) {
         if matches!(key.try_exists(), Ok(false)) {
             let message = format!("{} is missing: the node does not start", key.display());
-            let next =
-                format!("on the first machine: {}; on any other: {}", Verb::Init, Verb::Join);
+            // `init` and `join` refuse a machine that is a member already.
+            let next = if pki.join(KEY_FILE).exists() {
+                format!(
+                    "on a site's first node: {}; on any other, copy it from a node with scp -p",
+                    Tierce::PkiNewRingKey(&key.display())
+                )
+            } else {
+                format!("on the first machine: {}; on any other: {}", Verb::Init, Verb::Join)
+            };
             report(DiagnosticLevel::Warning, "[cluster] keys", message, next);
         } else if is_readable_by_others(&key) {
             let message = format!("others may read {}: the node does not start", key.display());

@@ -633,14 +633,10 @@ pub struct ClusterConfig {
     /// The token timeout in milliseconds. If the token is missing for this long, the nodes form a
     /// new ring. Default: the longest that the lease times allow, which is 1600 with "lan".
     pub token_ms: Option<u64>,
-    /// At a site of two nodes, let one node continue after it has fenced the other. Default: false.
+    /// At a site of two nodes, decide a tie by fencing, and ask no arbitrator. Default: true only
+    /// if the cluster has no arbitrator.
     pub two_node: Option<bool>,
-    /// Give the site no quorum until all nodes have been seen once. Default: false.
-    pub wait_for_all: Option<bool>,
-    /// If the site splits into equal halves, let the half with the lowest node id continue.
-    /// Default: false.
-    pub tie_breaker: Option<bool>,
-    /// The name of an arbitrator that decides which of two equal halves continues.
+    /// The arbitrator that decides which of two equal halves continues. Default: the first by name.
     pub arbitrator: Option<String>,
     /// The directory of the `fence_*` agents. Default: `/usr/sbin`.
     #[serde(rename = "fence-agents")]

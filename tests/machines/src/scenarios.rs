@@ -28,6 +28,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "restart-pacemaker",
     "restart-nodes",
     "profile-change",
+    "growing",
 ];
 
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
@@ -76,6 +77,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("restart-nodes", &["tests/machines/pages/restart-nodes.md"]),
     ("restart-pacemaker", &[PACEMAKER_PAGE, "tests/machines/pages/restart-pacemaker.md"]),
     ("profile-change", &["tests/machines/pages/profile-change.md"]),
+    ("growing", &["tests/machines/pages/growing-before.md", "docs/growing.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("unit-failures", &["tests/machines/pages/unit-failures.md"]),

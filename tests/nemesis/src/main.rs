@@ -90,6 +90,9 @@ struct Cli {
     /// Runs Debian's Pacemaker on two nodes per site, and adds manual grants and revokes.
     #[arg(long, requires = "sites", conflicts_with = "database")]
     pacemaker: bool,
+    /// Uses two nodes per site, and adds cuts between them. No round may switch both off.
+    #[arg(long, requires = "sites", conflicts_with_all = ["database", "pacemaker"])]
+    two_nodes: bool,
     /// Disables the guards. The run is expected to fail with an overlap.
     #[arg(long)]
     no_guards: bool,
@@ -121,7 +124,14 @@ fn run_selected_mode(cli: &Cli) -> anyhow::Result<bool> {
     println!("again with: --seed {seed}");
     if cli.sites {
         let manager = if cli.pacemaker { ClusterStack::Pacemaker } else { ClusterStack::Tierce };
-        return sites::run(run_duration(cli), seed, cli.database, manager, open_json_log(cli)?);
+        return sites::run(
+            run_duration(cli),
+            seed,
+            cli.database,
+            manager,
+            cli.two_nodes,
+            open_json_log(cli)?,
+        );
     }
     let kinds = select_fault_kinds(cli)?;
     let dir = create_temp_dir("nemesis-")?;

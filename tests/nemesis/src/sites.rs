@@ -5,6 +5,7 @@
 //!
 //! The nodes are managed by Tierce or by real Pacemaker. With Pacemaker, the faults include manual
 //! grants and revokes. With `--database`, no acknowledged write may be missing after any round.
+//! With `--two-nodes`, no round may switch off both nodes of a site. No round has a manual step.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,6 +48,9 @@ enum SiteFault {
     ManualGrant,
     ManualRevoke,
     IsolateBusySite,
+    PowerOffIdleNode,
+    CutBetweenNodes,
+    CutWithoutArbitrator,
 }
 
 const FAULTS_FOR_TIERCE_SITES: &[SiteFault] = &[
@@ -60,6 +64,9 @@ const FAULTS_FOR_TIERCE_SITES: &[SiteFault] = &[
     SiteFault::IsolateSite,
     SiteFault::PowerOffSite,
 ];
+
+const EXTRA_FAULTS_FOR_TWO_NODES: &[SiteFault] =
+    &[SiteFault::PowerOffIdleNode, SiteFault::CutBetweenNodes, SiteFault::CutWithoutArbitrator];
 
 const FAULTS_FOR_PACEMAKER_SITES: &[SiteFault] = &[
     SiteFault::PowerOffNode,
@@ -91,6 +98,9 @@ impl fmt::Display for SiteFault {
             SiteFault::ManualGrant => "the ticket is granted by hand elsewhere",
             SiteFault::ManualRevoke => "the ticket is revoked by hand",
             SiteFault::IsolateBusySite => "a site is cut off, Pacemaker is busy",
+            SiteFault::PowerOffIdleNode => "the idle machine loses its power",
+            SiteFault::CutBetweenNodes => "the link between the nodes is cut",
+            SiteFault::CutWithoutArbitrator => "that link and the arbitrator are cut",
         })
     }
 }
@@ -109,6 +119,7 @@ impl SiteFault {
             | SiteFault::KillNodeDaemon
             | SiteFault::FreezeDaemons
             | SiteFault::IsolateNode
+            | SiteFault::CutBetweenNodes
             | SiteFault::FillDisk => local_recovery + local_recovery,
             // Fencing cannot be confirmed, so recovery waits until the node is back.
             SiteFault::IsolateNodeWithHungBmc => {
@@ -117,7 +128,9 @@ impl SiteFault {
             SiteFault::IsolateSite | SiteFault::PowerOffSite | SiteFault::IsolateBusySite => {
                 takeover + local_recovery
             }
-            SiteFault::ManualGrant => Duration::ZERO,
+            // The node waits 10 s for its turn. Then the other site confirms its journal.
+            SiteFault::CutWithoutArbitrator => Duration::from_secs(10) + local_recovery + takeover,
+            SiteFault::ManualGrant | SiteFault::PowerOffIdleNode => Duration::ZERO,
         }
     }
 }
@@ -139,7 +152,7 @@ struct MultiNodeFaultRig {
     random: Random,
     last_term: u64,
     redis_writer: Option<RedisWriter>,
-    cluster_manager: ClusterStack,
+    has_two_nodes: bool,
 }
 
 /// Runs rounds for `duration` or until the first failure. Returns `true` if all passed.
@@ -148,6 +161,7 @@ pub(crate) fn run(
     seed: u64,
     database: bool,
     manager: ClusterStack,
+    has_two_nodes: bool,
     mut log_json: impl FnMut(Value) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
     let plan = MultiNodeOptions {
@@ -158,6 +172,7 @@ pub(crate) fn run(
         network_seed: seed,
         has_private_disks: manager == ClusterStack::Tierce,
         cluster_stack: manager,
+        has_two_nodes,
         ..MultiNodeOptions::default()
     };
     let mut rig = MultiNodeFaultRig {
@@ -165,7 +180,7 @@ pub(crate) fn run(
         random: Random::new(seed),
         last_term: 0,
         redis_writer: None,
-        cluster_manager: manager,
+        has_two_nodes,
     };
     for site in 0..2 {
         let (mut resource, mut constraint) = rig.sites.witness_resource_and_constraint_xml(TICKET);
@@ -192,12 +207,12 @@ pub(crate) fn run(
     let (started_at, mut rounds) = (Instant::now(), 0);
     let mut outages: BTreeMap<SiteFault, Vec<Duration>> = BTreeMap::new();
     let mut failed = 0;
+    let kinds = match manager {
+        ClusterStack::Pacemaker => FAULTS_FOR_PACEMAKER_SITES.to_vec(),
+        _ if has_two_nodes => [EXTRA_FAULTS_FOR_TWO_NODES, FAULTS_FOR_TIERCE_SITES].concat(),
+        ClusterStack::Tierce => FAULTS_FOR_TIERCE_SITES.to_vec(),
+    };
     while started_at.elapsed() < duration {
-        let kinds = if manager == ClusterStack::Tierce {
-            FAULTS_FOR_TIERCE_SITES
-        } else {
-            FAULTS_FOR_PACEMAKER_SITES
-        };
         let kind = kinds[rounds % kinds.len()];
         rounds += 1;
         let (elapsed, failure) = match rig.run_round(kind) {
@@ -255,7 +270,7 @@ pub(crate) fn run(
              {MAX_REPORT_COLLECTION_TIME:?})"
         );
         log_json(json!({ "report_ms": elapsed.as_millis() as u64, "machines": machine_count }))?;
-        let node_count = manager.node_indices(0).len() + manager.node_indices(1).len();
+        let node_count = 2 * rig.sites.node_indices(0).len();
         failed += usize::from(machine_count <= node_count || elapsed > MAX_REPORT_COLLECTION_TIME);
     }
     Ok(failed == 0)
@@ -291,10 +306,22 @@ impl MultiNodeFaultRig {
         let from = MonoTime::now();
         // Half of the time, target the service's node. Otherwise pick any node of its site, which
         // may be the one with the agent.
-        let nodes = self.cluster_manager.node_indices(site);
-        let target = if self.random.chance(0.5) { node } else { self.random_index(nodes) };
+        let nodes = self.sites.node_indices(site);
+        let idle = nodes.clone().find(|n| *n != node).context("the site has only one node")?;
+        let target = match kind {
+            SiteFault::PowerOffIdleNode => idle,
+            _ if self.random.chance(0.5) => node,
+            _ => self.random_index(nodes),
+        };
+        let counts_before = self.power_off_counts();
+        let start_count = self.sites.witness(TICKET).run_history().len();
         match kind {
-            SiteFault::PowerOffNode => self.sites.bmc(target).lock_machine().power_off(),
+            SiteFault::CutBetweenNodes | SiteFault::CutWithoutArbitrator => {
+                self.cut_until_one_node_serves(site, kind == SiteFault::CutWithoutArbitrator)?;
+            }
+            SiteFault::PowerOffNode | SiteFault::PowerOffIdleNode => {
+                self.sites.bmc(target).lock_machine().power_off();
+            }
             SiteFault::KillNodeDaemon => {
                 self.signal_processes(target, &["tierce-site"], Signal::SIGKILL);
             }
@@ -343,11 +370,11 @@ impl MultiNodeFaultRig {
                 self.sites.run_shell(node, &revoke).context("Pacemaker rejected the command")?;
             }
             SiteFault::PowerOffSite => {
-                for target in self.cluster_manager.node_indices(site) {
+                for target in self.sites.node_indices(site) {
                     self.sites.bmc(target).lock_machine().power_off();
                 }
                 std::thread::sleep(Duration::from_secs(12));
-                for target in self.cluster_manager.node_indices(site) {
+                for target in self.sites.node_indices(site) {
                     self.sites.power_on(target)?;
                 }
             }
@@ -359,7 +386,42 @@ impl MultiNodeFaultRig {
             "the witness ran twice: {:?}",
             self.sites.find_overlapping_witness_runs(TICKET)
         );
+        anyhow::ensure!(
+            kind != SiteFault::PowerOffIdleNode
+                || self.sites.witness(TICKET).run_history().len() == start_count,
+            "the witness was restarted"
+        );
+        let counts = self.power_off_counts();
+        let is_unplugged = matches!(kind, SiteFault::PowerOffNode | SiteFault::PowerOffIdleNode);
+        let was_off = |n: usize| counts[n] > counts_before[n] || (is_unplugged && n == target);
+        anyhow::ensure!(
+            !(self.has_two_nodes && (0..2).any(|site| self.sites.node_indices(site).all(was_off))),
+            "both nodes of a site were switched off"
+        );
         Ok(self.longest_outage_since(from))
+    }
+
+    fn power_off_counts(&self) -> Vec<usize> {
+        (0..ARBITRATOR_INDEX).map(|n| self.sites.bmc(n).ipmi_power_off_count()).collect()
+    }
+
+    /// The cut outlasts the reboot of the fenced node, which must not strike back.
+    fn cut_until_one_node_serves(&self, site: usize, cuts_arbitrator: bool) -> anyhow::Result<()> {
+        let (first, counts_before) = (self.sites.node_indices(site).start, self.power_off_counts());
+        if cuts_arbitrator {
+            self.sites.net().isolate(ARBITRATOR_INDEX);
+        }
+        self.sites.set_link_cut(first, first + 1, true);
+        let fenced = poll_until(RECOVERY_TIMEOUT, || {
+            (self.power_off_counts() != counts_before).then_some(())
+        });
+        std::thread::sleep(Duration::from_secs(8));
+        let serves = fenced.and_then(|()| {
+            poll_until(RECOVERY_TIMEOUT, || self.sites.machines_running_witness(TICKET).pop())
+        });
+        self.sites.set_link_cut(first, first + 1, false);
+        self.sites.net().end_isolation(ARBITRATOR_INDEX);
+        serves.map(drop).context("no node was fenced, or none serves during the cut")
     }
 
     fn signal_processes(&self, n: usize, names: &[&str], signal: Signal) {

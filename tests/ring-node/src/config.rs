@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
-use tierce_ring::{NodeId, TieBreaker};
+use tierce_ring::NodeId;
 use tierce_transport::{Settings, SiteKey};
 
 use crate::BoxError;
@@ -30,11 +30,6 @@ pub(crate) struct NodeConfig {
     pub(crate) print_deliveries: bool,
     #[serde(default)]
     two_node: bool,
-    #[serde(default)]
-    wait_for_all: bool,
-    /// If true, the half that contains the lowest node ID keeps quorum in an even split.
-    #[serde(default)]
-    tie_breaker: bool,
     nodes: Vec<NodeEntry>,
 }
 
@@ -65,8 +60,6 @@ impl NodeConfig {
             ring.timing.token_timeout = Duration::from_millis(ms);
         }
         ring.vote_rules.two_node = self.two_node;
-        ring.vote_rules.wait_for_all = self.wait_for_all;
-        ring.vote_rules.tie_breaker = self.tie_breaker.then_some(TieBreaker::LowestId);
         let read_key = |path: &PathBuf| -> Result<SiteKey, BoxError> {
             let secret = std::fs::read(path);
             let secret = secret.map_err(|error| format!("{}: {error}", path.display()))?;

@@ -172,6 +172,22 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job_requiring_root("rig-sites", "injects faults into sites of three nodes", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 20 --sites --database --seed")
     }),
+    long_job_requiring_root("rig-two-nodes", "injects faults into sites of two nodes", |cx| {
+        run_with_seed(cx, "tierce-nemesis --minutes 30 --sites --two-nodes --seed")
+    }),
+    long_job_requiring_root(
+        "day-two-nodes",
+        "plays the ordinary day on sites of two nodes",
+        |cx| {
+            let seed = cx.settings.long_run_seed.to_string();
+            parts::run_machine_tests(cx, &["day", "two-nodes", "--count", "3", "--seed", &seed])
+        },
+    )
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("growing", "grows a site from one machine to three nodes", |cx| {
+        parts::run_machine_tests(cx, &["pages", "growing"])
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("sabotage", "damages routes, addresses and names 60 times", |cx| {
         run_with_seed(cx, "tierce-bench switchover --check --only sabotage --faults 60 --seed")
     }),

@@ -41,7 +41,7 @@ pub const VERDICT_GRANT_DURATION: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VerdictRequest {
-    /// Must be unique among all rings that the site ever forms.
+    /// Names the ring's members, so a new ring of the same members continues their grant.
     ring_id: String,
     /// True if the ring holds an unexpired grant at the time of sending.
     is_renewal: bool,

@@ -89,6 +89,8 @@ fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitC
         EmulationMode::Quorumtool => {
             return ring::run_quorumtool(ctx, socket, &parse_args(name, args, Tierce::Nodes)?);
         }
+        EmulationMode::Cmapctl => ring::run_cmapctl(socket, args)?
+            .ok_or_else(|| unsupported_failure(name, args, Tierce::Nodes))?,
         EmulationMode::CfgtoolLinkStatus => ring::format_link_status(socket)?,
     };
     ctx.out.print(&text)?;

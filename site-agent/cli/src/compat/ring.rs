@@ -1,4 +1,4 @@
-//! Shows the ring in the layouts of `corosync-quorumtool` and `corosync-cfgtool`, which pcs parses.
+//! Shows the ring in the layouts of corosync's programs, which pcs parses.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tierce_cluster::control::query_membership;
-use tierce_cluster::view::{MembershipView, PathCondition};
+use tierce_cluster::view::{MembershipView, NodeView, PathCondition};
 
 use crate::CliContext;
 use crate::failure::Failure;
@@ -71,6 +71,33 @@ pub(super) fn run_quorumtool(
     }
     ctx.out.print(&(lines.join("\n") + "\n"))?;
     Ok(if view.quorate || args.list { ExitCode::SUCCESS } else { EXIT_NOT_QUORATE.into() })
+}
+
+/// Answers the calls of `corosync-cmapctl` that `pcs quorum unblock` makes, and returns `None` for
+/// any other.
+pub(super) fn run_cmapctl(socket: &Path, args: &[String]) -> Result<Option<String>, Failure> {
+    let view = query_membership(socket).map_err(|e| failure_from_control_error(&e))?;
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    Ok(match args[..] {
+        [] => Some(view.nodes.iter().enumerate().map(format_node_keys).collect()),
+        ["-g", key @ "runtime.votequorum.wait_for_all_status"] => {
+            Some(format!("{key} (u8) = {}\n", u8::from(view.awaits_proof)))
+        }
+        // pcs has confirmed that the absent nodes are off, and only that ends the wait.
+        ["-s", "quorum.cancel_wait_for_all", "u8", "1"] if !view.awaits_proof => {
+            Some(String::new())
+        }
+        _ => None,
+    })
+}
+
+fn format_node_keys((index, node): (usize, &NodeView)) -> String {
+    let (id, name) = (node.id, escape_controls(&node.name));
+    let status = if node.absence_reason.is_none() { "joined" } else { "left" };
+    format!(
+        "nodelist.node.{index}.name (str) = {name}\nnodelist.node.{index}.nodeid (u32) = {id}\n\
+         runtime.members.{id}.status (str) = {status}\n"
+    )
 }
 
 pub(super) fn format_link_status(socket: &Path) -> Result<String, Failure> {

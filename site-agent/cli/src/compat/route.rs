@@ -25,6 +25,7 @@ pub(super) enum EmulationMode {
     StonithAdmin,
     Quorumtool,
     CfgtoolLinkStatus,
+    Cmapctl,
     /// Rejects the command line, and suggests this alternative.
     Unsupported(Remedy),
 }
@@ -82,6 +83,7 @@ pub(super) fn select_emulation_mode(
             Tierce::Sites
         )),
         "corosync-quorumtool" => EmulationMode::Quorumtool,
+        "corosync-cmapctl" => EmulationMode::Cmapctl,
         "corosync-cfgtool" if args == ["-s"] => EmulationMode::CfgtoolLinkStatus,
         "corosync-cfgtool" => {
             EmulationMode::Unsupported(remedy!("{}, or {}", Tierce::Nodes, Tierce::ConfigReload))

@@ -131,20 +131,6 @@ impl CorosyncImport<'_> {
         self.nodes.iter().map(|node| node.votes).sum()
     }
 
-    /// True if `two_node` is set and there are exactly two nodes with one vote each. With more
-    /// nodes, corosync ignores the option.
-    fn is_two_node_mode(&self) -> bool {
-        let single = self.nodes.iter().all(|node| node.votes == 1);
-        self.conf.is_quorum_option_set("two_node") && self.nodes.len() == 2 && single
-    }
-
-    /// True if `two_node`, `auto_tie_breaker` or a quorum device picks a survivor when the votes
-    /// split in half.
-    fn resolves_even_split(&self) -> bool {
-        let device = self.conf.entries.iter().any(|e| e.section_path.starts_with("quorum.device"));
-        self.is_two_node_mode() || self.conf.is_quorum_option_set("auto_tie_breaker") || device
-    }
-
     fn absent_setting_warnings(&self) -> Vec<ConversionNote> {
         let has_node_ids = self
             .conf
@@ -153,22 +139,8 @@ impl CorosyncImport<'_> {
             .any(|e| e.section_path == "nodelist.node" && e.key == "nodeid");
         let derived_id =
             "derived from the first address, as corosync does; compare with crm_node -l".to_owned();
-        let even_split = "there is none: when half of the votes are lost, the other half stops \
-                      everything, too; name the tenant's arbitrator in [cluster] arbitrator; \
-                      without one, see With two nodes, or four in docs/site.md"
-            .to_owned();
-        [
-            (!has_node_ids, "nodeid", derived_id),
-            (
-                self.total_votes().is_multiple_of(2) && !self.resolves_even_split(),
-                "quorum.two_node",
-                even_split,
-            ),
-        ]
-        .into_iter()
-        .filter(|(applies, ..)| *applies)
-        .map(|(_, key, message)| ConversionNote::new(None, key, Warning, message))
-        .collect()
+        let note = ConversionNote::new(None, "nodeid", Warning, derived_id);
+        if has_node_ids { Vec::new() } else { vec![note] }
     }
 
     fn render_node_settings(&self, local_node: &str) -> String {
@@ -180,19 +152,6 @@ impl CorosyncImport<'_> {
         output.push_toml_key("keys", vec!["/var/lib/tierce/site.key"]);
         if let Some(token) = token_timeout_ms(conf) {
             output.push_toml_key("token-ms", i64::from(token));
-        }
-        // In corosync, `two_node` implies `wait_for_all` unless that is set explicitly.
-        let waits = conf
-            .get("quorum", "wait_for_all")
-            .map_or(self.is_two_node_mode(), |value| value != "0");
-        for (key, applies) in [
-            ("two-node", self.is_two_node_mode()),
-            ("wait-for-all", waits),
-            ("tie-breaker", uses_lowest_id_tie_breaker(conf)),
-        ] {
-            if applies {
-                output.push_toml_key(key, true);
-            }
         }
         for node in self.nodes {
             output.push_blank_line();
@@ -259,28 +218,14 @@ impl CorosyncImport<'_> {
                 "differs from the sum of the nodes' votes, which Tierce uses: is a node missing?",
             ),
             ("quorum", "expected_votes") => (Info, "the sum of the votes in `nodes`"),
-            ("quorum", "two_node") if self.is_two_node_mode() => {
-                (Info, "two-node = true: one node goes on alone; only fencing makes that safe")
-            }
-            ("quorum", "wait_for_all") if conf.is_quorum_option_set("wait_for_all") => {
-                (Info, "wait-for-all = true")
-            }
-            ("quorum", "auto_tie_breaker") if uses_lowest_id_tie_breaker(conf) => {
-                (Info, "tie-breaker = true")
-            }
-            ("quorum", "auto_tie_breaker" | "auto_tie_breaker_node")
-                if conf.is_quorum_option_set("auto_tie_breaker") =>
-            {
-                if uses_lowest_id_tie_breaker(conf) {
-                    (Info, "the half with the lowest node id survives, as in Tierce")
-                } else {
-                    (
-                        Warning,
-                        "not carried over: in an even split, only the half with the lowest node id \
-                         can survive (tie-breaker = true)",
-                    )
-                }
-            }
+            ("quorum", "two_node" | "auto_tie_breaker" | "auto_tie_breaker_node") => (
+                Info,
+                "not needed: the arbitrator or a fencing decides a tie, for the half that serves",
+            ),
+            ("quorum", "wait_for_all") => (
+                Info,
+                "not needed: a site starts nothing until each node was seen or is known to be off",
+            ),
             ("quorum", "last_man_standing") if conf.is_quorum_option_set("last_man_standing") => (
                 Warning,
                 "not carried over: votes are never given up for lost nodes; below a majority the \
@@ -298,8 +243,8 @@ impl CorosyncImport<'_> {
             ("quorum", _) => (Info, "disabled, or without effect in this configuration"),
             (section, _) if section.starts_with("quorum.device") => (
                 Warning,
-                "the tenant's arbitrator does this: name it in [cluster] arbitrator; it votes \
-                 while the number of node votes is even",
+                "the tenant's arbitrator does this: it votes while the number of node votes is \
+                 even",
             ),
             (section, _) if section.starts_with("logging") => {
                 (Info, "not carried over; TIERCE_LOG says what is logged")
@@ -318,12 +263,6 @@ impl CorosyncImport<'_> {
 
 fn token_timeout_ms(conf: &CorosyncConf) -> Option<u32> {
     conf.get("totem", "token")?.parse().ok().filter(|token| TOKEN_TIMEOUT_RANGE_MS.contains(token))
-}
-
-/// Tierce supports only corosync's default, in which the half with the lowest node id survives.
-fn uses_lowest_id_tie_breaker(conf: &CorosyncConf) -> bool {
-    let lowest = conf.get("quorum", "auto_tie_breaker_node").is_none_or(|node| node == "lowest");
-    conf.is_quorum_option_set("auto_tie_breaker") && lowest
 }
 
 #[cfg(test)]

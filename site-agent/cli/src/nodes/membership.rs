@@ -5,6 +5,7 @@ use std::path::Path;
 
 use tierce_cluster::control::query_membership;
 use tierce_cluster::view::{MembershipView, NodeView, PathCondition, PathView};
+use tierce_remedy::Tierce;
 
 use crate::CliContext;
 use crate::codes::{self, Exit};
@@ -49,6 +50,11 @@ fn format_membership(view: &MembershipView, colour: bool) -> String {
         ]);
     }
     text += &table.render(colour);
+    for node in view.nodes.iter().filter(|n| view.awaits_proof && n.absence_reason.is_some()) {
+        let name = escape_controls(&node.name);
+        let command = Tierce::NodesConfirmOff(&name);
+        let _ = writeln!(text, "\nnext: start {name}; or, if you see that it is off: {command}");
+    }
     if !view.findings.is_empty() {
         text += "\nConnectivity problems:\n";
     }
@@ -98,6 +104,7 @@ mod tests {
             node: "n1".to_owned(),
             ring: Some("1.8".to_owned()),
             quorate: true,
+            awaits_proof: false,
             quorum_reason: "a majority of the votes".to_owned(),
             present_votes: 2,
             required_votes: 2,

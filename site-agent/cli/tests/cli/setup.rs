@@ -217,11 +217,12 @@ fn agent_restarts_adopts_and_stops_its_node_process() {
         machines.run_tierce("p1", &["config", "reload"])
     };
     assert!(reload("two-node = true").assert_failure(78).stderr.contains("two-node"));
-    reload("wait-for-all = true").assert_success();
+    reload(&format!("keys = [{:?}]", machines.path("p1", "data/../data/site.key")))
+        .assert_success();
     assert!(
         String::from_utf8(machines.read_file("p1", "data/node.toml"))
             .unwrap()
-            .contains("all = true")
+            .contains("data/../data")
     );
 
     machines.stop_agent("p1", Signal::SIGTERM);

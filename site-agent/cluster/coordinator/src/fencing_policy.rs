@@ -12,9 +12,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use tierce_remedy::Tierce;
-use tierce_ring::{Quorum, TieBreaker, VoteRules};
-
-use crate::node_list::NodeList;
+use tierce_ring::{Quorum, VoteRules};
 
 /// A fencing that the plan calls for, but that the coordinator does not execute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +67,6 @@ impl fmt::Display for WithheldFencing {
 pub(crate) struct FencingContext<'a> {
     pub(crate) vote_rules: &'a VoteRules,
     pub(crate) quorum: Quorum,
-    pub(crate) node_list: &'a NodeList,
     pub(crate) votes_by_online_node: BTreeMap<&'a str, u32>,
     pub(crate) nodes_unseen_since_site_start: BTreeSet<&'a str>,
     /// Nodes whose fencing was requested explicitly, through the `terminate` attribute.
@@ -79,26 +76,12 @@ pub(crate) struct FencingContext<'a> {
 }
 
 impl FencingContext<'_> {
-    /// Assumes that the arbitrator, if any, votes for the remaining nodes.
+    /// Half of the votes suffices, because the fencing itself decides the tie.
     fn has_quorum_without(&self, excluded: &[&str]) -> bool {
         let remaining =
             self.votes_by_online_node.iter().filter(|(name, _)| !excluded.contains(name));
-        let remaining: BTreeMap<&str, u32> =
-            remaining.map(|(name, votes)| (*name, *votes)).collect();
-        let votes: u32 = remaining.values().sum();
-        let remains = |name: &&str| remaining.contains_key(name);
-        let mut names = self.node_list.names();
-        let breaks_tie = match &self.vote_rules.tie_breaker {
-            None => false,
-            Some(TieBreaker::LowestId) => names.next().is_some_and(|name| remains(&name)),
-            Some(TieBreaker::HighestId) => names.next_back().is_some_and(|name| remains(&name)),
-            Some(TieBreaker::List(list)) => names.any(|n| {
-                remains(&n) && list.iter().any(|id| self.node_list.id_of(n) == Some(id.0))
-            }),
-        };
-        let wins_tie = votes * 2 == self.quorum.expected_votes && breaks_tie;
-        votes > 0
-            && (wins_tie || votes + self.vote_rules.arbitrator_votes >= self.quorum.needed_votes)
+        let votes: u32 = remaining.map(|(_, votes)| votes).sum();
+        votes > 0 && votes + self.vote_rules.arbitrator_votes >= self.quorum.needed_votes
     }
 }
 
@@ -162,7 +145,6 @@ mod tests {
         planned: &[u32],
     ) -> Vec<String> {
         let name = |n: &u32| format!("n{n}");
-        let node_list: NodeList = (1..=node_count).map(|n| (n, name(&n))).collect();
         let expected = node_count + rules.arbitrator_votes;
         let needed = if rules.two_node { 1 } else { expected / 2 + 1 };
         let quorum = Quorum {
@@ -176,7 +158,6 @@ mod tests {
         let context = FencingContext {
             vote_rules: rules,
             quorum,
-            node_list: &node_list,
             votes_by_online_node: names.iter().map(|name| (name.as_str(), 1)).collect(),
             nodes_unseen_since_site_start: BTreeSet::from(["n9"]),
             explicitly_requested_targets: BTreeSet::new(),
@@ -212,14 +193,11 @@ mod tests {
             "1 would have no quorum without it"
         );
         let two_node = VoteRules { two_node: true, ..plain.clone() };
-        let arbitrator = VoteRules { arbitrator_votes: 1, ..plain.clone() };
+        let arbitrator = VoteRules { arbitrator_votes: 1, ..plain };
         for rules in [two_node, arbitrator] {
             assert_eq!(nodes_spared_from_fencing(&rules, 2, &all, &[2]), [""; 0]);
             assert_eq!(nodes_spared_from_fencing(&rules, 2, &all, &all), ["n1", "n2"]);
         }
-        let lowest = VoteRules { tie_breaker: Some(TieBreaker::LowestId), ..plain };
-        assert_eq!(nodes_spared_from_fencing(&lowest, 2, &all, &[2]), [""; 0]);
-        assert_eq!(nodes_spared_from_fencing(&lowest, 2, &all, &[1]), ["n1"]);
     }
 
     #[test]

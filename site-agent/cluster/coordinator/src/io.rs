@@ -100,6 +100,11 @@ pub enum Input {
         request_id: u64,
         node: String,
     },
+    /// True while the ring lacks quorum only because a tie is being decided. Resources keep running
+    /// meanwhile, and nothing starts. Send it before the view that it concerns.
+    TiePending(bool),
+    /// The driver has fenced this absent node to decide a tie.
+    FencedToBreakTie(String),
     /// A local process starts or renews a lease for the site. The response comes when the CIB shows
     /// the ticket as granted.
     HoldTicket {

@@ -14,6 +14,9 @@ pub const CLUSTER_RECHECK_INTERVAL: std::time::Duration = std::time::Duration::f
 /// How long after first gaining quorum the coordinator waits before it fences a node that it has
 /// never seen. After a power cut all machines boot at once, and some take a minute longer.
 pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_mins(2);
+/// If a tie is undecided for this long, the arbitrator may have favoured the other half meanwhile.
+/// This is less than the arbitrator's grant lasts.
+pub const MAX_UNCONTESTED_TIE_TIME: std::time::Duration = std::time::Duration::from_secs(2);
 /// A configuration push is sent as a patch against one CIB version. If the CIB changes while the
 /// patch is in flight, the patch is rebuilt and resent, at most this many times.
 pub const MAX_PUSH_RETRIES: u32 = 50;

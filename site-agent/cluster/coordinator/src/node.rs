@@ -5,6 +5,7 @@ mod delivery;
 mod plan;
 mod requests;
 mod tickets;
+mod tie;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -95,6 +96,7 @@ pub struct Node {
     journal_write_ids_by_tag: BTreeMap<u64, u64>,
     unconfirmed_results: Vec<UnconfirmedResult>,
     fencing_policy: FencingPolicyState,
+    tie: tie::TieState,
     ring_timing: tierce_ring::Timing,
     last_message_tag: u64,
     messages_since_digest: u64,
@@ -136,6 +138,7 @@ impl Node {
             journal_write_ids_by_tag: BTreeMap::new(),
             unconfirmed_results: Vec::new(),
             fencing_policy: FencingPolicyState::new(stored.node_list, stored.vote_rules),
+            tie: tie::TieState::default(),
             last_message_tag: 0,
             messages_since_digest: 0,
             cib_digest_at_last_mark: None,
@@ -247,6 +250,8 @@ impl Node {
             Input::RequestFencing { request_id, node } => {
                 self.request_fencing(clock, request_id, node);
             }
+            Input::TiePending(is_pending) => self.set_tie_pending(clock, is_pending),
+            Input::FencedToBreakTie(node) => self.record_tie_fencing(node),
             Input::HoldTicket { request_id, lease } => self.hold_ticket(request_id, &lease),
             Input::ExtendLease(lease) => self.extend_lease(lease),
             Input::ReleaseTicket { request_id, ticket, term } => {
@@ -346,6 +351,7 @@ impl Node {
         let is_same_ring = self.ring_view.as_ref().is_some_and(|before| before.ring == view.ring);
         let departed = view.left.clone();
         let names = self.member_names();
+        self.distrust_journal_after_long_tie(clock, view.quorum);
         self.ring_view = Some(view);
         if self.ring_quorum_state().is_quorate {
             self.fencing_policy.start_boot_grace(clock);

@@ -2,12 +2,13 @@
 //! site's votes.
 
 use std::future::pending;
+use std::time::Duration;
 
 use tierce_link::Name;
 use tierce_link::pki::KEY_FILE;
 use tierce_link::resolver::Resolver;
 use tierce_link::verdict::{VERDICT_GRANT_DURATION, Verdict, VerdictClient};
-use tierce_ring::{Input, QuorumReason, RingId, Time, View};
+use tierce_ring::{RingId, Time};
 use tierce_store::secret;
 use tierce_sys::clock::boottime;
 use tokio::sync::{mpsc, watch};
@@ -16,40 +17,51 @@ use tokio::time::sleep;
 use crate::limits::ARBITRATOR_RETRY_DELAY;
 use crate::settings::ArbitratorSettings;
 
+/// A ring that has exactly half of the votes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TiedRing {
+    pub(crate) ring: RingId,
+    /// Names the members. The arbitrator's grant is for this name, so it outlasts a change of the
+    /// ring that keeps the members.
+    pub(crate) half_name: String,
+    /// How long this half lets the other one ask first.
+    pub(crate) handicap: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TieVerdict {
+    pub(crate) ring: RingId,
+    /// `None` if the arbitrator has denied its vote.
+    pub(crate) expires_at: Option<Time>,
+}
+
 /// Handle to the task that requests verdicts. Dropping it stops the task.
 #[derive(Debug)]
 pub(crate) struct ArbitratorClient {
-    /// The current ring, if it has exactly half of the votes and so needs the arbitrator's verdict.
-    tied_ring: watch::Sender<Option<RingId>>,
-    granted_verdict_rx: mpsc::Receiver<Input>,
+    tied_ring: watch::Sender<Option<TiedRing>>,
+    verdict_rx: mpsc::Receiver<TieVerdict>,
 }
 
 impl ArbitratorClient {
     /// Without settings, the client never yields a verdict. Must be called inside a tokio runtime.
     pub(crate) fn new(settings: Option<ArbitratorSettings>) -> Self {
         let (tied_ring, ring_rx) = watch::channel(None);
-        let (verdict_tx, verdicts) = mpsc::channel(1);
+        let (verdict_tx, verdict_rx) = mpsc::channel(1);
         if let Some(settings) = settings {
             tokio::spawn(request_verdicts_while_tied(settings, ring_rx, verdict_tx));
         }
-        Self { tied_ring, granted_verdict_rx: verdicts }
+        Self { tied_ring, verdict_rx }
     }
 
-    /// Makes the background task request verdicts if the quorum of `view` depends on the
-    /// arbitrator, and pauses the requests otherwise.
-    pub(crate) fn request_verdicts_if_tied(&self, view: &View) {
-        let needs_verdict = matches!(
-            view.quorum.reason,
-            QuorumReason::NeedsArbitrator | QuorumReason::Arbitrator(_)
-        );
-        let ring = needs_verdict.then_some(view.ring);
-        self.tied_ring.send_if_modified(|tied_ring| std::mem::replace(tied_ring, ring) != ring);
+    /// Makes the background task request verdicts for `ring`. `None` pauses the requests.
+    pub(crate) fn request_verdicts_for(&self, ring: Option<TiedRing>) {
+        if *self.tied_ring.borrow() != ring {
+            self.tied_ring.send_replace(ring);
+        }
     }
 
-    /// Waits until the arbitrator next grants or renews its vote, and returns that vote as an input
-    /// for the ring's state machine. Denials are not reported.
-    pub(crate) async fn next_granted_verdict(&mut self) -> Input {
-        match self.granted_verdict_rx.recv().await {
+    pub(crate) async fn next_verdict(&mut self) -> TieVerdict {
+        match self.verdict_rx.recv().await {
             Some(verdict) => verdict,
             None => pending().await,
         }
@@ -58,8 +70,8 @@ impl ArbitratorClient {
 
 async fn request_verdicts_while_tied(
     settings: ArbitratorSettings,
-    mut tied_ring: watch::Receiver<Option<RingId>>,
-    verdict_tx: mpsc::Sender<Input>,
+    mut tied_ring: watch::Receiver<Option<TiedRing>>,
+    verdict_tx: mpsc::Sender<TieVerdict>,
 ) {
     let open = || {
         let name = Name::new(&settings.name).map_err(|e| e.to_string())?;
@@ -71,19 +83,20 @@ async fn request_verdicts_while_tied(
     for address in &settings.addresses {
         Resolver::global().cached_targets(address);
     }
-    let (mut cached_client, mut current_lease, mut is_failing) = (None, None, false);
+    let (mut cached_client, mut is_failing) = (None, false);
+    let mut current_grant: Option<(String, Duration)> = None;
+    let mut next_delay = None;
     loop {
-        let ring = *tied_ring.borrow_and_update();
-        let Some(ring) = ring else {
-            match tied_ring.changed().await {
-                Ok(()) => continue,
-                Err(_) => return,
-            }
-        };
-        let (sent_at, name) = (boottime(), ring.to_string());
+        let tied = tied_ring.borrow_and_update().clone();
+        let delay = next_delay.take().or(tied.as_ref().map(|tied| tied.handicap));
+        tokio::select! {
+            changed = tied_ring.changed() => if changed.is_ok() { continue } else { return },
+            () = sleep(delay.unwrap_or_default()), if tied.is_some() => {}
+        }
+        let Some(TiedRing { ring, half_name: name, handicap }) = tied else { continue };
+        let sent_at = boottime();
         let is_renewal = || {
-            current_lease
-                .is_some_and(|(leased_ring, until)| leased_ring == ring && boottime() < until)
+            current_grant.as_ref().is_some_and(|(half, until)| *half == name && boottime() < *until)
         };
         let verdict = match cached_client.take().map_or_else(&open, Ok) {
             Ok(mut client) => {
@@ -98,7 +111,7 @@ async fn request_verdicts_while_tied(
         };
         let delay = match &verdict {
             Ok(Verdict::Granted(_)) => VERDICT_GRANT_DURATION / 3,
-            Ok(Verdict::Denied(time)) => *time.min(&(VERDICT_GRANT_DURATION / 3)),
+            Ok(Verdict::Denied(time)) => *time.min(&VERDICT_GRANT_DURATION) + handicap,
             Err(reason) => {
                 if !is_failing {
                     tracing::warn!(
@@ -107,20 +120,19 @@ async fn request_verdicts_while_tied(
                          to break the tie"
                     );
                 }
-                ARBITRATOR_RETRY_DELAY
+                ARBITRATOR_RETRY_DELAY + handicap
             }
         };
         is_failing = verdict.is_err();
-        if let Some(until) = verdict.ok().and_then(|verdict| verdict.valid_until(sent_at)) {
-            current_lease = Some((ring, until));
-            let until = Time::from_nanos(u64::try_from(until.as_nanos()).unwrap_or(u64::MAX));
-            if verdict_tx.send(Input::ArbitratorVote { ring, expires_at: until }).await.is_err() {
-                return;
-            }
-        }
-        tokio::select! {
-            changed = tied_ring.changed() => if changed.is_err() { return },
-            () = sleep(delay) => {}
+        // The ring may have changed meanwhile, and the new one must not wait.
+        next_delay = Some(delay).filter(|_| !tied_ring.has_changed().unwrap_or(true));
+        let Ok(verdict) = verdict else { continue };
+        let until = verdict.valid_until(sent_at);
+        current_grant = until.map(|until| (name, until));
+        let expires_at = until
+            .map(|until| Time::from_nanos(u64::try_from(until.as_nanos()).unwrap_or(u64::MAX)));
+        if verdict_tx.send(TieVerdict { ring, expires_at }).await.is_err() {
+            return;
         }
     }
 }

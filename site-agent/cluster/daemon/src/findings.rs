@@ -40,6 +40,8 @@ pub(crate) const STALLED_DISK_ATTR: &str = "tierce-fault-stall";
 /// Followed by a fence device's id, this prefix forms the name of a node attribute that is set
 /// while the device fails its checks.
 pub(crate) const FENCE_DEVICE_FAULT_ATTR_PREFIX: &str = "tierce-fault-device-";
+/// Set if the lease does not outlast a fence delay. The value is a [`Finding`], as JSON.
+pub(crate) const FENCE_DELAY_ATTR: &str = "tierce-fault-delay";
 /// The node attribute that explains why the node cannot send or receive crash announcements.
 /// Without those, a fencing may destroy a crash dump.
 pub(crate) const CRASH_DUMP_FAULT_ATTR: &str = "tierce-fault-dump";
@@ -256,7 +258,7 @@ fn last_failure_reason<'a>(doc: &'a Document, node: &str, resource: &str) -> Opt
     failure.attr("exit-reason").filter(|reason| !reason.is_empty())
 }
 
-fn find_node_state<'a>(doc: &'a Document, node: &str) -> Option<Element<'a>> {
+pub(crate) fn find_node_state<'a>(doc: &'a Document, node: &str) -> Option<Element<'a>> {
     doc.root().child("status")?.children().find(|state| state.attr("uname") == Some(node))
 }
 

@@ -63,6 +63,7 @@ mod journal;
 mod locks;
 mod task;
 mod ticket_resources;
+mod tie;
 
 pub use actions::run_manual_action;
 pub use ctdb_lock::run_ctdb_lock_helper;

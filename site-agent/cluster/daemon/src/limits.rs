@@ -69,6 +69,15 @@ pub const GUARD_STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const MAX_EVENT_LOOP_SLEEP: Duration = Duration::from_secs(5);
 /// The pause before the arbitrator is asked again to break a tie, after a request has failed.
 pub const ARBITRATOR_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A tied half fences only after it has given the arbitrator this long to answer.
+pub const ARBITRATOR_ANSWER_TIME: Duration = Duration::from_millis(400);
+/// Resources keep running for at most this long while a tie is undecided.
+pub const MAX_PENDING_TIE_TIME: Duration = Duration::from_secs(30);
+/// Two halves that may fence each other take turns of this length. A fence device must cut the
+/// power within one turn.
+pub const FENCING_TURN: Duration = Duration::from_secs(5);
+/// A half that waits for its turn asks this often whether the other half has power.
+pub const POWER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The rendered metrics page is reused for all scrapes within this time.
 pub const METRICS_CACHE_TTL: Duration = Duration::from_secs(1);
 /// Bounds a fence agent's `-o metadata` call.

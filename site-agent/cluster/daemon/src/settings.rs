@@ -15,8 +15,8 @@ use tierce_coordinator::NodeList;
 pub use tierce_coordinator::limits::REVOKE_LEAD_TIME;
 use tierce_executor::protection::ProtectionPolicy;
 use tierce_guard_client::GuardMode;
+use tierce_ring::NodeId;
 pub use tierce_ring::Timing;
-use tierce_ring::{NodeId, TieBreaker};
 use tierce_store::secret;
 use tierce_sys::fs::AtomicWrite;
 use tierce_transport::SiteKey;
@@ -53,12 +53,8 @@ pub struct NodeSettings {
     /// One of two nodes is quorate on its own. Only safe with fencing.
     #[serde(default)]
     pub two_node: bool,
-    /// Withholds quorum until all nodes have been seen once.
-    #[serde(default)]
-    pub wait_for_all: bool,
-    /// On an even split, the half with the lowest node id keeps quorum.
-    #[serde(default)]
-    pub tie_breaker: bool,
+    /// The longest fencing that the site's lease outlasts. `None` if the lease never waits for one.
+    pub max_fencing_ms: Option<u64>,
     /// Defaults to `/usr/lib/ocf`.
     pub ocf_root: Option<PathBuf>,
     /// Defaults to `/usr/sbin`.
@@ -227,7 +223,7 @@ pub enum InvalidSetting {
     InvalidWatchdogTimeout(u64),
     /// Diskless SBD is combined with `two-node`. This cannot work, because diskless SBD resets an
     /// isolated node only when it loses quorum, and both nodes of a split pair keep their quorum.
-    #[error("with `two-node`, SBD needs a disk: both nodes keep their quorum")]
+    #[error("two nodes without an arbitrator need an SBD disk: both keep their quorum")]
     DisklessPair,
     /// The path of an SBD disk depends on the working directory.
     #[error("{0} is not an absolute path")]
@@ -350,8 +346,7 @@ impl NodeSettings {
             key_files: Vec::new(),
             token_ms: None,
             two_node: false,
-            wait_for_all: false,
-            tie_breaker: false,
+            max_fencing_ms: None,
             ocf_root: None,
             fence_agent_dir: None,
             metrics_address: None,
@@ -386,6 +381,15 @@ impl NodeSettings {
         token.map_or_else(Timing::default, |token| Timing { token_timeout: token })
     }
 
+    pub(crate) fn total_votes(&self) -> u32 {
+        self.nodes.iter().map(|node| node.votes).sum()
+    }
+
+    /// True if half of the votes has no quorum until the tie is decided.
+    pub(crate) fn has_tie_vote(&self) -> bool {
+        !self.two_node && self.total_votes().is_multiple_of(2)
+    }
+
     pub(crate) fn node_list(&self) -> NodeList {
         self.nodes.iter().map(|node| (node.id, node.name.clone())).collect()
     }
@@ -401,6 +405,8 @@ impl NodeSettings {
         new: &Self,
         ring_members: &[NodeId],
     ) -> Result<(), SettingsError> {
+        let arbitrators = self.arbitrator.as_ref().zip(new.arbitrator.as_ref());
+        let changes_arbitrator = arbitrators.is_some_and(|(old, new)| old.name != new.name);
         let non_reloadable = [
             ("node", self.node == new.node),
             ("folder", self.state_dir == new.state_dir),
@@ -412,7 +418,8 @@ impl NodeSettings {
             ("fence-agents", self.fence_agent_dir == new.fence_agent_dir),
             ("metrics", self.metrics_address == new.metrics_address),
             ("guard", self.guard == new.guard),
-            ("arbitrator", self.arbitrator == new.arbitrator),
+            // The absent half may still ask the old arbitrator.
+            ("arbitrator", ring_members.len() == self.nodes.len() || !changes_arbitrator),
         ];
         if let Some((key, _)) = non_reloadable.iter().find(|(_, same)| !same) {
             return Err(SettingsError::RestartRequired(key));
@@ -456,11 +463,7 @@ impl NodeSettings {
         ring.node_votes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
         ring.timing = self.ring_timing();
         ring.vote_rules.two_node = self.two_node;
-        ring.vote_rules.wait_for_all = self.wait_for_all;
-        let votes: u32 = self.nodes.iter().map(|node| node.votes).sum();
-        ring.vote_rules.arbitrator_votes =
-            u32::from(self.arbitrator.is_some() && votes.is_multiple_of(2));
-        ring.vote_rules.tie_breaker = self.tie_breaker.then_some(TieBreaker::LowestId);
+        ring.vote_rules.arbitrator_votes = u32::from(self.has_tie_vote());
         let read_key = |path: &PathBuf| {
             let file_error =
                 |reason: String| SettingsError::InvalidFile { path: path.clone(), reason };

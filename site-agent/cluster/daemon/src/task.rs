@@ -17,6 +17,7 @@ mod sbd;
 mod shutdown;
 mod start;
 mod strays;
+mod tie;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -83,6 +84,7 @@ struct NodeTask {
     guard: Option<GuardHandle>,
     kernel_leases: tierce_guard_client::KernelLeases,
     arbitrator: ArbitratorClient,
+    tie: tie::TieState,
     settings: NodeSettings,
     /// The longest time that the local agent may stay active without an extension from this node.
     max_agent_lease: Duration,
@@ -155,6 +157,7 @@ impl NodeTask {
         quorum_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.advance_shutdown();
+            self.advance_tie().await;
             self.execute_pending_effects().await;
             self.retry_failed_writes();
             let now = read_clock().monotonic;
@@ -208,9 +211,7 @@ impl NodeTask {
                         self.record_repair(repair);
                     }
                 }
-                verdict = self.arbitrator.next_granted_verdict() => {
-                    drop(self.membership.send_ring_input(verdict).await);
-                }
+                verdict = self.arbitrator.next_verdict() => self.handle_tie_verdict(verdict).await,
                 _ = agent_timer.tick(), if self.node.is_local_agent_active() => {
                     self.extend_agent_lease().await;
                 }
@@ -218,6 +219,7 @@ impl NodeTask {
                     self.report_quorum_to_guard().await;
                 }
                 _ = health_timer.tick() => {
+                    self.update_preferred_node();
                     self.publish_reset_requests();
                     self.copy_boot_attributes_to_fencer();
                     self.publish_health_attributes().await;
@@ -255,7 +257,7 @@ impl NodeTask {
                     why = %view.quorum.reason,
                     "view"
                 );
-                self.arbitrator.request_verdicts_if_tied(&view);
+                self.begin_or_end_tie(&view);
                 self.copy_ring_membership_to_fencer(&view);
                 self.alerts.alert_on_membership_change(
                     view.members.iter().map(|m| m.node.0).collect(),
@@ -284,7 +286,13 @@ impl NodeTask {
         let votes = settings.ring.vote_rules.clone();
         self.membership.reconfigure(settings).await?;
         self.node.step(read_clock(), Input::NodeListChanged(new_settings.node_list(), votes));
+        if self.settings.arbitrator != new_settings.arbitrator {
+            self.arbitrator = ArbitratorClient::new(new_settings.arbitrator.clone());
+        }
         self.settings = new_settings;
+        if let Some(view) = self.ring_view.clone() {
+            self.begin_or_end_tie(&view);
+        }
         self.health.protection_cache = protection::ProtectionCache::default();
         Ok(())
     }

@@ -27,6 +27,8 @@ pub struct MembershipView {
     /// The ring id in corosync's notation. `None` until the first ring has formed.
     pub ring: Option<String>,
     pub quorate: bool,
+    /// True if the proof that the absent nodes are off would give this ring quorum.
+    pub awaits_proof: bool,
     #[serde(rename = "why")]
     pub quorum_reason: String,
     #[serde(rename = "votes")]
@@ -230,6 +232,11 @@ impl FencingView {
         }
     }
 
+    pub(crate) fn not_begun(executed_by: &str, node: String, reason: String) -> Self {
+        let result = "not begun: the node is back or confirmed off, or no device answers".into();
+        Self { result, ..Self::failed_without_device(executed_by, node, reason) }
+    }
+
     pub fn has_ended(&self) -> bool {
         !self.result.ends_with(tierce_coordinator::FENCING_PENDING_SUFFIX)
     }
@@ -374,6 +381,10 @@ impl MembershipView {
             node: node.to_owned(),
             ring: view.map(|view| view.ring.to_string()),
             quorate: status.quorate,
+            awaits_proof: quorum.is_some_and(|q| {
+                use tierce_ring::QuorumReason::{NeedsArbitrator, WaitingForAll};
+                matches!(q.reason, NeedsArbitrator | WaitingForAll)
+            }),
             quorum_reason: quorum
                 .map_or_else(|| "there is no ring yet".to_owned(), |q| q.reason.to_string()),
             present_votes: quorum.map_or(0, |q| q.votes),

@@ -69,13 +69,16 @@ pub enum Input {
     /// Sets opaque application data, such as the CIB's version, of at most 1,024 bytes. When the
     /// next ring forms, all members receive it in their [`View`].
     SetAppState(Bytes),
-    /// Applies reloaded settings. Add or remove only one node at a time. With a tie breaker or an
-    /// arbitrator, do so only while every node is either in the ring or off. Otherwise two
-    /// partitions could expect different vote totals, and both be quorate.
+    /// Applies reloaded settings. Add or remove only one node at a time. With an arbitrator,
+    /// do so only while every node is either in the ring or off. Otherwise two partitions could
+    /// expect different vote totals, and both be quorate.
     Reconfigure(Settings),
-    /// An operator has confirmed that the nodes that were never seen are off, so `wait_for_all` no
-    /// longer blocks quorum.
-    StopWaitingForAll,
+    /// Each node outside this ring has been off or stopped since it last shared a ring with one of
+    /// the members. That decides a tie. Each member needs this input. Ignored if the ring has
+    /// changed.
+    AbsentNodesOff {
+        ring: RingId,
+    },
     /// Makes this node leave the ring. It announces its departure, so that the other members need
     /// not wait for the token timeout. [`Effect::Left`] reports completion.
     Leave,
@@ -192,14 +195,14 @@ pub enum QuorumReason {
     Majority,
     /// Quorate: the `two_node` option lets one of the site's two nodes have quorum alone.
     TwoNode,
-    /// Quorate: the ring has exactly half of the votes, and contains this tie-breaking node.
-    TieBreaker(NodeId),
+    /// Quorate: the ring has exactly half of the votes, and the other half is off.
+    AbsentNodesOff,
     /// Quorate thanks to the arbitrator's vote, which expires at the given time.
     Arbitrator(Time),
     /// Not quorate: too few votes.
     TooFewVotes,
-    /// Not quorate: `wait_for_all` applies, and no member has seen all nodes since it started or
-    /// last lost quorum.
+    /// Not quorate: the ring has exactly half of the votes, and a member has not been in a quorate
+    /// ring since it started. Only `Input::AbsentNodesOff` or another node helps.
     WaitingForAll,
     /// Not quorate, but the arbitrator's vote would suffice. The driver should request it.
     NeedsArbitrator,
@@ -218,10 +221,10 @@ impl fmt::Display for QuorumReason {
         match self {
             Self::Majority => f.write_str("a majority of the votes"),
             Self::TwoNode => f.write_str("one of two nodes suffices (two_node)"),
-            Self::TieBreaker(n) => write!(f, "half of the votes, and node {n} breaks the tie"),
+            Self::AbsentNodesOff => f.write_str("half of the votes, and the other half is off"),
             Self::Arbitrator(_) => f.write_str("the arbitrator has decided for this ring"),
             Self::TooFewVotes => f.write_str("too few votes"),
-            Self::WaitingForAll => f.write_str("not all nodes were seen yet (wait_for_all)"),
+            Self::WaitingForAll => f.write_str("the other half was not seen since the start"),
             Self::NeedsArbitrator => f.write_str("waiting for the arbitrator's vote"),
             Self::VotesBound => {
                 f.write_str("waiting for the quorum leases of absent nodes to expire")

@@ -30,4 +30,4 @@ pub use io::{
     Input, Member, Phase, Quorum, QuorumReason, Recipients, Status, SubmitRefusal, View,
 };
 pub use ring::Ring;
-pub use settings::{Settings, SettingsError, TieBreaker, Timing, VoteRules};
+pub use settings::{Settings, SettingsError, Timing, VoteRules};

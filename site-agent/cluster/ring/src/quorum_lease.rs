@@ -13,9 +13,8 @@
 //!
 //! Two quorate rings always share a member, because both need a majority. That member's vote counts
 //! in the second ring only when no node outside that ring still has a lease on the first. This
-//! requires clocks that run at similar rates, but not synchronized ones. `two_node`,
-//! `last_man_standing` and lists of tie breakers give up this guarantee, so they are for sites with
-//! fencing.
+//! requires clocks that run at similar rates, but not synchronized ones. `two_node` gives up this
+//! guarantee, so it is for sites with fencing.
 //!
 //! Members have different token timeouts while a change of the profile rolls through a site. Each
 //! binds its vote by its own timeout, and counts its lease by the shortest one in the ring.

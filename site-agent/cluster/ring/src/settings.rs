@@ -65,11 +65,7 @@ impl Settings {
             Err(SettingsError::InvalidDatagramSize)
         } else if rules.two_node && !is_two_node {
             Err(SettingsError::InvalidTwoNode)
-        } else if rules.last_man_standing.is_some() && self.node_votes.iter().any(|n| n.1 != 1) {
-            Err(SettingsError::InvalidLastManStanding)
-        } else if rules.arbitrator_votes > 0
-            && (rules.last_man_standing.is_some() || rules.tie_breaker.is_some() || rules.two_node)
-        {
+        } else if rules.arbitrator_votes > 0 && rules.two_node {
             Err(SettingsError::ArbitratorConflict)
         } else {
             Ok(())
@@ -104,12 +100,7 @@ pub enum SettingsError {
     InvalidDatagramSize,
     #[error("two_node is for exactly two nodes with one vote each; remove it")]
     InvalidTwoNode,
-    #[error("last_man_standing needs one vote for each node")]
-    InvalidLastManStanding,
-    #[error(
-        "an arbitrator cannot be combined with two_node, last_man_standing or auto_tie_breaker: \
-         two rules could favour two sides"
-    )]
+    #[error("an arbitrator cannot be combined with two_node: two rules could favour two sides")]
     ArbitratorConflict,
     #[error("a running node cannot change its number; restart it")]
     LocalIdChanged,
@@ -201,42 +192,22 @@ impl Timing {
     }
 }
 
-/// The quorum options of corosync's votequorum.
+/// How a site with an even number of votes decides a tie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoteRules {
     /// The total number of votes in the site. `None` means the sum of the configured votes.
     pub expected_votes: Option<u32>,
     /// One of two nodes is enough for quorum. Both stay quorate after a split, so this needs
-    /// fencing. Implies `wait_for_all`.
+    /// fencing.
     pub two_node: bool,
-    /// After a start or a loss of quorum, a node does not become quorate until all nodes have been
-    /// present.
-    pub wait_for_all: bool,
-    /// Once a quorate ring has lasted this long, its votes become the expected votes. This needs
-    /// fencing, because the absent nodes may form a ring of their own.
-    pub last_man_standing: Option<Duration>,
-    /// With exactly half of the votes, the side with this node is quorate.
-    pub tie_breaker: Option<TieBreaker>,
-    /// Votes of the arbitrator: none, or one for an even number of nodes.
+    /// Votes of the arbitrator: none, or one for an even number of votes. The proof that all absent
+    /// nodes are off replaces them.
     pub arbitrator_votes: u32,
 }
 
 impl VoteRules {
     /// False if a rule allows two quorate rings at once, and therefore relies on fencing.
     pub fn guarantees_single_quorum(&self) -> bool {
-        let listed = matches!(self.tie_breaker, Some(TieBreaker::List(_)));
-        !self.two_node && self.last_man_standing.is_none() && !listed
+        !self.two_node
     }
-
-    pub(crate) fn waits_for_all(&self) -> bool {
-        self.wait_for_all || self.two_node
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TieBreaker {
-    LowestId,
-    HighestId,
-    /// The first listed node that was in the last quorate ring.
-    List(Vec<NodeId>),
 }

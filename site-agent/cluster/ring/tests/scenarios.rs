@@ -218,39 +218,28 @@ fn group_membership_is_consistent_and_drops_crashed_node() {
     }
 }
 
+/// Node 1 may be quorate by the proof that node 2 was off, so the arbitrator cannot help node 2.
 #[test]
-fn last_man_standing_keeps_quorum_down_to_two_nodes() {
-    let votes = VoteRules {
-        last_man_standing: Some(std::time::Duration::from_secs(2)),
-        ..VoteRules::default()
-    };
-    let mut sim = form_ring(SimConfig { vote_rules: votes, ..SimConfig::fault_free(5) });
-    for dead in [5, 4, 3] {
-        sim.run_for(3_000 * MS);
-        sim.crash(NodeId(dead));
-        let survivors: Vec<NodeId> = (1..dead).map(NodeId).collect();
-        run_until_formed(&mut sim, &survivors);
-        assert!(is_quorate(&sim, 1), "{} of 5 are quorate", survivors.len());
+fn restarted_half_is_quorate_only_by_proof() {
+    for (two_node, arbitrator_votes) in [(true, 0), (false, 1)] {
+        let vote_rules = VoteRules { two_node, arbitrator_votes, ..VoteRules::default() };
+        let mut sim = form_ring(SimConfig { vote_rules, ..SimConfig::fault_free(2) });
+        sim.run_for(200 * MS);
+        sim.cut_link(NodeId(1), NodeId(2));
+        sim.crash(NodeId(2));
+        sim.run_for(2_000 * MS);
+        sim.start_node(NodeId(2));
+        sim.run_for(2_000 * MS);
+        let view = &sim.nodes[&NodeId(2)].view_history.last().expect("a view").1;
+        let ring = view.ring;
+        assert_eq!(view.quorum.reason, QuorumReason::WaitingForAll);
+        let expires_at = tierce_ring::Time::from_nanos(u64::MAX / 2);
+        sim.send_input(NodeId(2), Input::ArbitratorVote { ring, expires_at });
+        assert!(is_quorate(&sim, 1) && !is_quorate(&sim, 2));
+        sim.crash(NodeId(1));
+        sim.send_input(NodeId(2), Input::AbsentNodesOff { ring });
+        assert!(is_quorate(&sim, 2));
     }
-    sim.crash(NodeId(2));
-    run_until_formed(&mut sim, &node_ids(&[1]));
-    assert!(!is_quorate(&sim, 1), "the last one needs a tie breaker");
-}
-
-#[test]
-fn wait_for_all_blocks_quorum_until_operator_cancels() {
-    let votes = VoteRules { wait_for_all: true, ..VoteRules::default() };
-    let mut sim = Simulation::new(SimConfig { vote_rules: votes, ..SimConfig::fault_free(3) });
-    sim.crash(NodeId(3));
-    run_until_formed(&mut sim, &node_ids(&[1, 2]));
-    sim.run_for(2_000 * MS);
-    assert_eq!(
-        sim.nodes[&NodeId(1)].view_history.last().expect("a view").1.quorum.reason,
-        QuorumReason::WaitingForAll
-    );
-    sim.send_input(NodeId(2), Input::StopWaitingForAll);
-    sim.run_for(1_500 * MS);
-    assert!(is_quorate(&sim, 1) && is_quorate(&sim, 2));
 }
 
 /// Node 3 sends a message that no node receives, and crashes. That leaves a gap in the sequence

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
 use crate::sim::{MS, SimConfig, Simulation};
-use tierce_ring::{GroupName, Input, NodeId, TieBreaker, VoteRules};
+use tierce_ring::{GroupName, Input, NodeId, VoteRules};
 use tierce_tests::random::Random;
 
 const DEFAULT_SEEDS: std::ops::Range<u64> = 0..300;
@@ -27,11 +27,8 @@ fn random_config(seed: u64) -> SimConfig {
         _ => rng.range(10, 33),
     } as u32;
     let mut votes = VoteRules::default();
-    match rng.range(0, 8) {
-        0 if nodes.is_multiple_of(2) => votes.arbitrator_votes = 1,
-        1 => votes.tie_breaker = Some(TieBreaker::LowestId),
-        2 => votes.wait_for_all = true,
-        _ => {}
+    if rng.range(0, 8) < 4 && nodes.is_multiple_of(2) {
+        votes.arbitrator_votes = 1;
     }
     let min_latency = rng.range(50, 1_000);
     SimConfig {
@@ -60,10 +57,9 @@ fn random_config(seed: u64) -> SimConfig {
 type EventCounts = BTreeMap<&'static str, u64>;
 
 fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'static str {
-    // Add or remove nodes only under plain majority rules. With a tie breaker or an arbitrator, the
-    // quorate halves before and after the change need not share a node.
-    *is_config_fixed |=
-        sim.config.vote_rules.tie_breaker.is_some() || sim.config.vote_rules.arbitrator_votes > 0;
+    // Add or remove nodes only under plain majority rules. With an arbitrator, the quorate halves
+    // before and after the change need not share a node.
+    *is_config_fixed |= sim.config.vote_rules.arbitrator_votes > 0;
     let node_ids = sim.configured_node_ids();
     let node = *sim.rng.choose(&node_ids).expect("there is a node");
     let other = *sim.rng.choose(&node_ids).expect("there is a node");

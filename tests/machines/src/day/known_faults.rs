@@ -15,7 +15,7 @@ struct KnownFault {
 }
 
 const KNOWN_FAULTS: &[KnownFault] = &[KnownFault {
-    setups: &["nodes"],
+    setups: &["nodes", "two-nodes"],
     events: &["reload-network"],
     max_cost: MONITOR_RECOVERY_BUDGET,
     cause: "networkd removes the service address, and only the next monitor repairs it",

@@ -77,6 +77,9 @@ pub(super) const STORE_SETUPS: &[ClusterSetup] = &[
     },
 ];
 
+/// This set-up runs only if it is named.
+pub(super) const OPT_IN_SETUP: &str = "two-nodes";
+
 pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
     ClusterSetup {
         name: "nodes",
@@ -85,6 +88,12 @@ pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
             SiteLayout::new("paris", &["p1", "p2", "p3"]),
             SiteLayout::new("london", &["l1", "l2", "l3"]),
         ],
+        ..SINGLE_NODE_SETUP
+    },
+    ClusterSetup {
+        name: "two-nodes",
+        page_paths: &["tests/machines/pages/two-nodes.md"],
+        sites: [SiteLayout::new("paris", &["p1", "p2"]), SiteLayout::new("london", &["l1", "l2"])],
         ..SINGLE_NODE_SETUP
     },
     DATABASE_SETUP,

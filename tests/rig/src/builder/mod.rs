@@ -119,7 +119,8 @@ pub struct ClusterBuilder {
     dir: PathBuf,
     members: Vec<Member>,
     ca_sites: &'static [&'static str],
-    quorum_arbitrator: Option<&'static str>,
+    is_two_node: bool,
+    fence_agent_dir: Option<&'static str>,
     token_ms: Option<u32>,
     /// Top-level lines that all sites share.
     top_level_toml: String,
@@ -165,9 +166,14 @@ impl ClusterBuilder {
         Self { ca_sites, ..self }
     }
 
-    /// Names the arbitrator that breaks the tie when a site's nodes split into equal halves.
-    pub fn quorum_arbitrator(self, quorum_arbitrator: Option<&'static str>) -> Self {
-        Self { quorum_arbitrator, ..self }
+    /// The folder in which nodes look for fence agents. It may contain placeholders.
+    pub fn fence_agent_dir(self, fence_agent_dir: Option<&'static str>) -> Self {
+        Self { fence_agent_dir, ..self }
+    }
+
+    /// Sets `two-node` at each site of nodes.
+    pub fn two_node(self, is_two_node: bool) -> Self {
+        Self { is_two_node, ..self }
     }
 
     /// With `None`, the ring's token timeout follows the profile.

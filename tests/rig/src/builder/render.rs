@@ -103,7 +103,8 @@ impl ClusterBuilder {
             cluster.extend(self.placement.map(|_| toml_line("folder", "{dir}/{machine}")));
             cluster.extend(self.placement.map(|_| toml_line("keys", vec!["{dir}/{site}.key"])));
             cluster.extend(self.token_ms.map(|ms| toml_line("token-ms", ms)));
-            cluster.extend(self.quorum_arbitrator.map(|name| toml_line("arbitrator", name)));
+            cluster.extend(self.fence_agent_dir.map(|dir| toml_line("fence-agents", dir)));
+            cluster.extend(self.is_two_node.then(|| toml_line("two-node", true)));
         } else if let MemberKind::Pacemaker(nodes) = &site.kind {
             cluster =
                 toml_line("manager", "pacemaker") + &toml_line("follows", nodes[0].name != machine);

@@ -19,7 +19,7 @@ impl MultiNodeRig {
     /// Waits for all nodes of the site, then adds fence devices, `resources` and `constraints`.
     pub fn configure_cib(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
         let first = site_machine_indices(site).start;
-        if self.cluster_stack == ClusterStack::Pacemaker {
+        if self.options.cluster_stack == ClusterStack::Pacemaker {
             return self.configure_pacemaker_cib(site, resources, constraints);
         }
         let (file, description) =
@@ -27,14 +27,15 @@ impl MultiNodeRig {
         let query_node = |args: &[&str]| {
             self.run_program(first, "tierce-site-node", &[&["ask", file.as_str()], args].concat())
         };
-        let devices =
-            fence_devices_xml(site_machine_indices(site), BMC_HOST_INDEX, "fence_ipmilan");
+        let agent = if self.options.has_two_nodes { "fence_tierce_ipmi" } else { "fence_ipmilan" };
+        let devices = fence_devices_xml(self.node_indices(site), BMC_HOST_INDEX, agent);
         let resources = format!("<resources>{devices}{resources}</resources>");
         let constraints = format!("<constraints>{constraints}</constraints>");
         let path_of = |name: &str| self.machine_file_path(first, name);
         let done = poll_until(CLUSTER_FORMATION_TIMEOUT, || {
             let old = query_node(&["cib"])?;
-            let has_all_nodes = site_machine_indices(site)
+            let has_all_nodes = self
+                .node_indices(site)
                 .all(|n| old.contains(&format!("uname=\"{}\"", BmcCluster::node_name(n))));
             let new = old.replacen("<resources/>", &resources, 1);
             let new = new.replacen("<constraints/>", &constraints, 1).replacen(
@@ -69,7 +70,7 @@ impl MultiNodeRig {
         resources: &str,
         constraints: &str,
     ) -> Result<()> {
-        let nodes = self.cluster_stack.node_indices(site);
+        let nodes = self.options.cluster_stack.node_indices(site);
         let first = nodes.start;
         let devices = fence_devices_xml(nodes.clone(), BMC_HOST_INDEX, "fence_ipmilan");
         let sections = [
@@ -130,7 +131,7 @@ impl MultiNodeRig {
     /// Returns a witness resource and the constraint that ties it to `ticket`.
     pub fn witness_resource_and_constraint_xml(&self, ticket: &str) -> (String, String) {
         let log = self.witness(ticket).log_path().display().to_string();
-        let (provider, agent) = match self.cluster_stack {
+        let (provider, agent) = match self.options.cluster_stack {
             ClusterStack::Tierce => ("rig", "witness"),
             // `pacemaker::install_witness_agent` replaces this resource agent with the witness.
             ClusterStack::Pacemaker => ("heartbeat", "anything"),

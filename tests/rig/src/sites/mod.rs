@@ -63,7 +63,7 @@ pub struct MultiNodeRig {
     dir: TempDir,
     programs: Programs,
     cluster_builder: ClusterBuilder,
-    cluster_stack: ClusterStack,
+    options: MultiNodeOptions,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,6 +87,10 @@ impl ClusterStack {
 #[derive(Clone, Debug, Default)]
 pub struct MultiNodeOptions {
     pub cluster_stack: ClusterStack,
+    /// Leaves the last machine of each site unused, and fences with `fence_tierce_ipmi`.
+    pub has_two_nodes: bool,
+    /// Sets `two-node`, so that fencing alone decides a tie. Needs `has_two_nodes`.
+    pub ignores_arbitrator: bool,
     pub tickets: Vec<String>,
     /// Gives the first node of each site two votes, as many as the other two together, so that a
     /// partition can split the votes evenly. The arbitrator then breaks the tie.
@@ -109,11 +113,22 @@ pub struct MultiNodeOptions {
 }
 
 impl MultiNodeOptions {
+    fn node_indices(&self, site: usize) -> Range<usize> {
+        let nodes = self.cluster_stack.node_indices(site);
+        if self.has_two_nodes { nodes.start..nodes.start + 2 } else { nodes }
+    }
+
+    /// The machines that get a configuration. Pacemaker's spare is among them.
+    fn provisioned_indices(&self, site: usize) -> Range<usize> {
+        if self.has_two_nodes { self.node_indices(site) } else { site_machine_indices(site) }
+    }
+
     fn cluster_builder(&self) -> ClusterBuilder {
         let mut builder = ClusterBuilder::new(crate::tierce::TENANT, &self.timing_profile)
             .with_setting("control", "/run/tierce/agent.sock")
             .token_ms((!self.uses_profile_token).then_some(600))
-            .quorum_arbitrator(self.allows_even_split.then_some(MEMBER_NAMES[2]));
+            .fence_agent_dir(self.has_two_nodes.then_some("{dir}/{machine}/programs"))
+            .two_node(self.ignores_arbitrator);
         let node = |n: usize| Node {
             name: BmcCluster::node_name(n),
             id: n + 1,
@@ -129,11 +144,10 @@ impl MultiNodeOptions {
             MemberKind::Pacemaker
         };
         for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
-            let addresses: Vec<_> =
-                self.cluster_stack.node_indices(site).map(machine_address).collect();
+            let addresses: Vec<_> = self.node_indices(site).map(machine_address).collect();
             builder = builder.member(
                 name,
-                kind(site_machine_indices(site).map(node).collect()),
+                kind(self.provisioned_indices(site).map(node).collect()),
                 &addresses,
             );
         }
@@ -186,7 +200,7 @@ impl MultiNodeRig {
         let builder = options.cluster_builder().placement(DaemonPlacement::Machines, dir.path());
         builder.provision(&initial_programs)?;
         programs.link_resource_agents(dir.path())?;
-        (0..ARBITRATOR_INDEX).try_for_each(|n| {
+        (0..2).flat_map(|site| options.provisioned_indices(site)).try_for_each(|n| {
             link_programs(&initial_programs, &dir.path().join(BmcCluster::node_name(n)))
         })?;
         let (command, log) = (
@@ -195,7 +209,7 @@ impl MultiNodeRig {
         );
         let arbitrator = (!options.omits_arbitrator)
             .then(|| arbitrator_machine.start_process("arbitrator", command()?, &log));
-        let (arbitrator, manager) = (arbitrator.transpose()?, options.cluster_stack);
+        let arbitrator = arbitrator.transpose()?;
         if options.cluster_stack == ClusterStack::Pacemaker {
             for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
                 let directory_path = dir.path().join(format!("corosync-{name}"));
@@ -213,7 +227,7 @@ impl MultiNodeRig {
             let corosync =
                 dir.path().join(format!("corosync-{}", MEMBER_NAMES[n / NODES_PER_SITE]));
             let is_tierce = options.cluster_stack == ClusterStack::Tierce;
-            let is_spare = !options.cluster_stack.node_indices(n / NODES_PER_SITE).contains(&n);
+            let is_spare = !options.node_indices(n / NODES_PER_SITE).contains(&n);
             Bmc::new(
                 machine,
                 net.namespace(BMC_HOST_INDEX),
@@ -240,8 +254,22 @@ impl MultiNodeRig {
             dir,
             programs,
             cluster_builder: builder,
-            cluster_stack: manager,
+            options: options.clone(),
         })
+    }
+
+    /// The machines that are nodes of the site.
+    pub fn node_indices(&self, site: usize) -> Range<usize> {
+        self.options.node_indices(site)
+    }
+
+    /// Cuts or restores the link between two machines. Both still reach all others.
+    pub fn set_link_cut(&self, a: usize, b: usize, is_cut: bool) {
+        self.net.switch().update_rules(|from, to, rule| {
+            if [(a, b), (b, a)].contains(&(from, to)) {
+                rule.is_cut = is_cut;
+            }
+        });
     }
 
     pub fn bmc(&self, n: usize) -> &Bmc {

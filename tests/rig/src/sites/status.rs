@@ -18,10 +18,10 @@ use crate::witness::{Witness, WitnessRun};
 
 impl MultiNodeRig {
     /// True if the node is in a quorate ring with all nodes of its site and has synchronized the
-    /// CIB. Under Pacemaker, all nodes must be online, and the spare machine always passes.
+    /// CIB. Under Pacemaker, all nodes must be online. A spare machine always passes.
     pub fn is_fully_joined(&self, n: usize) -> bool {
-        if self.cluster_stack == ClusterStack::Pacemaker {
-            let nodes = self.cluster_stack.node_indices(n / NODES_PER_SITE);
+        if self.options.cluster_stack == ClusterStack::Pacemaker {
+            let nodes = self.options.cluster_stack.node_indices(n / NODES_PER_SITE);
             let status = nodes.contains(&n).then(|| self.run_shell(n, "crm_mon -1")).flatten();
             let online =
                 status.as_deref().and_then(|text| text.lines().find(|l| l.contains("Online:")));
@@ -29,11 +29,13 @@ impl MultiNodeRig {
                 .is_some_and(|l| nodes.clone().all(|n| l.contains(&BmcCluster::node_name(n))));
             return !nodes.contains(&n) || all_online;
         }
-        self.query_node_state(n, DAEMON_RESPONSE_TIMEOUT).is_some_and(|state| {
-            state.members.len() == NODES_PER_SITE
-                && state.quorate
-                && state.role != NodeRole::Joining
-        })
+        let nodes = self.node_indices(n / NODES_PER_SITE);
+        !nodes.contains(&n)
+            || self.query_node_state(n, DAEMON_RESPONSE_TIMEOUT).is_some_and(|state| {
+                state.members.len() == nodes.len()
+                    && state.quorate
+                    && state.role != NodeRole::Joining
+            })
     }
 
     fn query_node_state(&self, n: usize, timeout: Duration) -> Option<NodeState> {
@@ -53,7 +55,7 @@ impl MultiNodeRig {
     /// True if node `n` runs its site's active agent. The agents on the other nodes only forward
     /// requests to that agent.
     fn runs_active_agent(&self, n: usize) -> bool {
-        if self.cluster_stack == ClusterStack::Pacemaker {
+        if self.options.cluster_stack == ClusterStack::Pacemaker {
             return n.is_multiple_of(NODES_PER_SITE);
         }
         let state = self.query_node_state(n, Duration::from_secs(2));

@@ -84,8 +84,6 @@ fn two_node_two_link_config_converts() {
     control = "/run/tierce/site.sock"
     keys = ["/var/lib/tierce/site.key"]
     token-ms = 5000
-    two-node = true
-    wait-for-all = true
 
     [[nodes]]
     name = "n1"
@@ -110,22 +108,6 @@ fn every_key_gets_a_note_and_quorum_differences_warn() {
         conversion.notes.iter().filter(|f| f.level == Warning).map(|f| f.key.as_str()).collect();
     let device = ["quorum.device.model", "quorum.device.net.host"];
     assert_eq!(warned, [&["quorum.last_man_standing"][..], &device].concat());
-}
-
-#[test]
-fn even_votes_without_tie_breaker_warn() {
-    let warned = |text: &str| {
-        let conversion = convert_to_node_settings(text, &args_for_node(Some("n1"))).unwrap();
-        conversion
-            .notes
-            .iter()
-            .any(|f| f.level == Warning && f.message.contains("[cluster] arbitrator; without"))
-    };
-    let without_quorum = TWO_NODE_CONF.split("quorum {").next().unwrap();
-    assert!(warned(without_quorum), "one of two nodes has no majority");
-    assert!(!warned(TWO_NODE_CONF));
-    assert!(!warned(&format!("{without_quorum}quorum {{\nauto_tie_breaker: 1\n}}\n")));
-    assert!(!warned(&without_quorum.replace("nodeid: 2", "nodeid: 2\nquorum_votes: 2")));
 }
 
 #[test]

@@ -149,37 +149,32 @@ impl Node {
                 self.message_tags_blocking_plan.insert(tag);
                 return;
             }
-            let planned = self.compute_plan(clock, &lost_tickets, &node_list);
+            let planned = self.compute_plan(clock, &lost_tickets);
             self.step_controller(clock, controller::Input::Planned(planned));
         }
     }
 
-    fn compute_plan(
-        &mut self,
-        clock: ClockReading,
-        lost_tickets: &[String],
-        node_list: &NodeList,
-    ) -> TransitionPlan {
+    fn compute_plan(&mut self, clock: ClockReading, lost_tickets: &[String]) -> TransitionPlan {
         let (mut planned, mut reasons) =
-            match run_scheduler(self.replica.clone_cib(), clock.wall, lost_tickets) {
+            match run_scheduler(self.cib_for_planning(), clock.wall, lost_tickets) {
                 Ok(output) => output,
                 Err(e) => {
                     self.raise_alarm(format!("the scheduler failed: {e}"));
                     return TransitionPlan::default();
                 }
             };
-        let mut withheld = self.fencings_to_withhold(clock, &reasons, node_list);
+        let mut withheld = self.fencings_to_withhold(clock, &reasons);
         let costs_quorum = |s: &WithheldFencing| {
             matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };
         if withheld.iter().any(costs_quorum)
-            && let Some(doc) = replace_fence_loss_policy_with_stop(self.replica.clone_cib())
+            && let Some(doc) = replace_fence_loss_policy_with_stop(self.cib_for_planning())
             && let Ok(fallback) = run_scheduler(doc, clock.wall, lost_tickets)
         {
             // Fencing for `loss-policy=fence` would cost quorum, but the resources of a lost ticket
             // must still end. So use the plan that stops them instead.
             (planned, reasons) = fallback;
-            withheld = self.fencings_to_withhold(clock, &reasons, node_list);
+            withheld = self.fencings_to_withhold(clock, &reasons);
         }
         planned.limits.max_ring_stall_ms =
             self.ring_timing.max_reformation_time().as_millis() as u32;
@@ -216,7 +211,6 @@ impl Node {
         &self,
         clock: ClockReading,
         reasons: &BTreeMap<String, String>,
-        node_list: &NodeList,
     ) -> Vec<WithheldFencing> {
         let Some(view) = self.ring_view.as_ref().filter(|_| !reasons.is_empty()) else {
             return Vec::new();
@@ -241,7 +235,6 @@ impl Node {
         let context = FencingContext {
             vote_rules: &self.fencing_policy.vote_rules,
             quorum: view.quorum,
-            node_list,
             votes_by_online_node: alive.collect(),
             nodes_unseen_since_site_start: unseen.collect(),
             explicitly_requested_targets: cluster_node_states(doc)
@@ -259,7 +252,7 @@ impl Node {
     /// Refuses the request if the remaining nodes would lose quorum.
     pub(super) fn request_fencing(&mut self, clock: ClockReading, request_id: u64, node: String) {
         let reasons = BTreeMap::from([(node.clone(), "fencing was requested".to_owned())]);
-        let withheld = self.fencings_to_withhold(clock, &reasons, &self.effective_node_list());
+        let withheld = self.fencings_to_withhold(clock, &reasons);
         let costs_quorum = |s: &WithheldFencing| {
             matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };

@@ -8,9 +8,9 @@ use tierce_fencing::Device;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use super::{
-    CRASH_DUMP_FAULT_ATTR, ClusterManager, FENCE_DEVICE_FAULT_ATTR_PREFIX, FENCE_TEST_FAILED_ATTR,
-    FindingCollector, PrefixedNodeAttribute, SBD_FAULT_ATTR, config_section_descendants,
-    node_attributes_with_prefix, transient_attributes,
+    CRASH_DUMP_FAULT_ATTR, ClusterManager, FENCE_DELAY_ATTR, FENCE_DEVICE_FAULT_ATTR_PREFIX,
+    FENCE_TEST_FAILED_ATTR, FindingCollector, PrefixedNodeAttribute, SBD_FAULT_ATTR,
+    config_section_descendants, node_attributes_with_prefix, transient_attributes,
 };
 use crate::devices::{self, CibFencingConfig};
 
@@ -76,6 +76,8 @@ impl FindingCollector<'_> {
             let message = format!("the last test of fencing has failed for {}", failed.join(", "));
             self.findings.push(Finding::site_fault(message, Tierce::FenceTest));
         }
+        let delays = node_attributes_with_prefix(self.cib, FENCE_DELAY_ATTR);
+        self.findings.extend(delays.iter().find_map(|a| serde_json::from_str(a.value).ok()));
     }
 
     fn add_finding_if_fence_device_fails(&mut self, id: &str) {

@@ -353,8 +353,14 @@ impl NodeTask {
             .max(2 * levels * watchdog.map(sbd::proof_delay_for_silent_node).unwrap_or_default());
         let dump = self.fencer_node_states.get(&node).kdump_parameters();
         let timeout = timeout + dump.map_or(Duration::ZERO, |dump| dump.max_fencing_delay());
+        let turn = self.wait_for_fencing_turn(&fencer, call, &node);
         self.background_tasks.spawn(async move {
-            let outcome = fencer.fence(Request::new(&node, action, &reason, timeout)).await;
+            let Some(delay) = turn.await else {
+                let history_entry = FencingView::not_begun(&local_node, node, reason);
+                return BackgroundTaskOutcome::FencingNotBegun { call, history_entry };
+            };
+            let request = Request { delay, ..Request::new(&node, action, &reason, timeout) };
+            let outcome = fencer.fence(request).await;
             let ok = match action {
                 FenceAction::Unfence => {
                     outcome.verdict.proof().is_none()

@@ -17,7 +17,7 @@ use super::protection::ProtectionCache;
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
 use crate::carrier;
 use crate::findings::{
-    AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX,
+    AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX, FENCE_DELAY_ATTR,
     FENCE_DEVICE_FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, NO_CARRIER_ATTR_PREFIX,
     OUTDATED_PROGRAM_ATTR, RING_LINK_FAULT_ATTR_PREFIX, SBD_FAULT_ATTR, STALLED_DISK_ATTR,
     UNREADABLE_RESOURCE_RECORD_ATTR, UNREPAIRED_SETTING_ATTR, ip_address_resources,
@@ -90,6 +90,9 @@ impl NodeTask {
         {
             faults.insert(STALLED_DISK_ATTR.to_owned(), "stalled".to_owned());
         }
+        let delay = crate::tie::long_fence_delay_finding(self.node.cib(), &self.settings);
+        let delay = delay.and_then(|finding| serde_json::to_string(&finding).ok());
+        faults.extend(delay.map(|json| (FENCE_DELAY_ATTR.to_owned(), json)));
         faults.extend(self.protection_attributes());
         faults.extend(self.systemd_unit_timeout_attributes());
         faults.extend(

@@ -34,6 +34,11 @@ pub(super) enum BackgroundTaskOutcome {
         succeeded: bool,
         history_entry: FencingView,
     },
+    /// The fencing has ended while it waited for its turn.
+    FencingNotBegun {
+        call: u64,
+        history_entry: FencingView,
+    },
     MonitorResultChanged {
         key: RecurringOperationKey,
         operation: Arc<Operation>,
@@ -139,7 +144,19 @@ impl NodeTask {
                 self.nodes_being_fenced.remove(&call);
                 self.fencing_counts.count_fencing(ok);
                 self.submit_status_changes(vec![record.to_status_change(Some(call))]);
-                Input::CommandFinished { call, succeeded: ok }
+                match self.take_tie_fencing(call) {
+                    Some(node) if ok => Input::FencedToBreakTie(node),
+                    Some(_) => return,
+                    None => Input::CommandFinished { call, succeeded: ok },
+                }
+            }
+            BackgroundTaskOutcome::FencingNotBegun { call, history_entry } => {
+                self.nodes_being_fenced.remove(&call);
+                if self.take_tie_fencing(call).is_some() {
+                    return;
+                }
+                self.submit_status_changes(vec![history_entry.to_status_change(Some(call))]);
+                Input::CommandFinished { call, succeeded: false }
             }
             BackgroundTaskOutcome::FenceDeviceMonitored {
                 device,

@@ -36,6 +36,10 @@ impl NodeTask {
             NodeCommand::CompareCib(new, reply) => {
                 let mut consequences = self.node.predict_consequences(&new, read_clock().wall);
                 consequences.extend(self.predict_protection_losses(&new));
+                let [old_delay, new_delay] = [self.node.cib(), &*new]
+                    .map(|cib| crate::tie::long_fence_delay_finding(cib, &self.settings));
+                let new_delay = new_delay.filter(|new| old_delay.as_ref() != Some(new));
+                consequences.extend(new_delay.map(tierce_coordinator::Consequence::Warning));
                 let _ = reply.send(consequences);
             }
             NodeCommand::PushCib(new, force, reply) => self.push_cib(new, force, reply),

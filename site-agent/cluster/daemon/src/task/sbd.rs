@@ -18,11 +18,8 @@ impl NodeTask {
         let queried_at = boottime_now();
         let view = self.membership.status().await.ok().filter(|status| status.quorate);
         // The guard needs to know that no other ring has quorum. With `two-node`, each node is
-        // quorate alone, so that is certain only while both are in this ring.
-        let exclusive = |view: &tierce_ring::View| {
-            view.quorum.reason != QuorumReason::TwoNode
-                || view.members.len() == self.settings.nodes.len()
-        };
+        // quorate alone, so that is certain only while the other one is in this ring or off.
+        let exclusive = |view: &tierce_ring::View| view.quorum.reason != QuorumReason::TwoNode;
         let quorate = view.and_then(|status| status.ring.view).map(|view| exclusive(&view));
         let local_attributes = transient_attributes(self.node.cib(), &self.settings.node);
         let report = match quorate {

@@ -95,6 +95,7 @@ impl NodeHandle {
             guard,
             kernel_leases: kernel,
             arbitrator: ArbitratorClient::new(settings.arbitrator.clone()),
+            tie: super::tie::TieState::default(),
             settings: settings.clone(),
             max_agent_lease: agent_lease_bound,
             membership,

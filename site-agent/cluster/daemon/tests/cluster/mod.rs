@@ -20,3 +20,4 @@ mod repairs;
 mod sbd;
 mod service;
 mod sites;
+mod two_nodes;

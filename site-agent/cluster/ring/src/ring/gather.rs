@@ -532,21 +532,15 @@ impl Ring {
     }
 
     /// Predicts whether a ring of `members` would be quorate, from the votes in their reports. The
-    /// prediction ignores the arbitrator, `wait_for_all`, and votes that are still bound to an
+    /// prediction ignores the arbitrator, newcomers, and votes that are still bound to an
     /// earlier ring.
     fn would_be_quorate(&self, members: &NodeSet) -> bool {
         let voter = |n: &NodeId| {
             let report = self.connectivity.node_reports.get(n)?;
             let (votes, expected) = (report.votes, report.expected_votes);
-            Some(Voter {
-                node: *n,
-                votes,
-                expected_votes: expected,
-                is_waiting_for_all: false,
-                is_vote_free: true,
-            })
+            Some(Voter { votes, expected_votes: expected, is_newcomer: false, is_vote_free: true })
         };
         let voters: Vec<Voter> = members.iter().filter_map(voter).collect();
-        self.evaluate_quorum_of(&voters, &self.last_quorate_members, None).quorate
+        self.evaluate_quorum_without_tie_vote(&voters).quorate
     }
 }

@@ -54,14 +54,8 @@ impl Ring {
         self.schedule_join_broadcast(now);
 
         let members = self.current_ring.members.iter().copied().collect::<NodeSet>();
-        self.last_quorate_members = self
-            .current_ring
-            .member_states
-            .values()
-            .flat_map(|s| s.last_quorate_members.iter().copied())
-            .collect();
         self.quorum = self.evaluate_current_quorum();
-        self.sync_lease_and_vote_rules_with_quorum(now);
+        self.sync_lease_with_quorum(now);
         let view = View {
             ring: self.current_ring.id,
             members: self.members_for_view(),
@@ -105,7 +99,7 @@ impl Ring {
         let ours = self.expected_votes();
         let mismatch =
             self.current_ring.member_states.iter().find(|(_, s)| s.expected_votes != ours);
-        if let Some((node, state)) = mismatch.filter(|_| self.lowered_expected_votes.is_none()) {
+        if let Some((node, state)) = mismatch {
             let alarm =
                 Alarm::ExpectedVotesMismatch { node: *node, theirs: state.expected_votes, ours };
             if self.last_votes_mismatch_alarm.as_ref() != Some(&alarm) {
@@ -202,30 +196,18 @@ impl Ring {
         }
     }
 
-    pub(super) fn evaluate_quorum_of(
-        &self,
-        voters: &[Voter],
-        last_quorate: &NodeSet,
-        arbitrator_vote_deadline: Option<Time>,
-    ) -> Quorum {
+    pub(super) fn evaluate_quorum_without_tie_vote(&self, voters: &[Voter]) -> Quorum {
         let rules = &self.settings.vote_rules;
-        evaluate_quorum(
-            &QuorumContext {
-                rules,
-                configured_nodes: &self.configured_nodes,
-                last_quorate_members: last_quorate,
-                arbitrator_vote_deadline,
-            },
-            voters,
-        )
+        let context =
+            QuorumContext { rules, are_absent_nodes_off: false, arbitrator_vote_deadline: None };
+        evaluate_quorum(&context, voters)
     }
 
     fn ring_members_as_voters(ring: &RingState, progress: &[MemberProgress]) -> Vec<Voter> {
         let voter = |(node, s): (&NodeId, &crate::wire::body::MemberState)| Voter {
-            node: *node,
             votes: s.votes,
             expected_votes: s.expected_votes,
-            is_waiting_for_all: s.is_waiting_for_all,
+            is_newcomer: s.is_newcomer,
             is_vote_free: progress.iter().any(|m| m.is_vote_free && m.node == *node),
         };
         ring.member_states.iter().map(voter).collect()
@@ -233,11 +215,12 @@ impl Ring {
 
     fn evaluate_current_quorum(&self) -> Quorum {
         let current = &self.current_ring;
-        self.evaluate_quorum_of(
-            &Self::ring_members_as_voters(current, &current.member_progress),
-            &self.last_quorate_members,
-            current.arbitrator_vote_deadline,
-        )
+        let context = QuorumContext {
+            rules: &self.settings.vote_rules,
+            are_absent_nodes_off: current.are_absent_nodes_off,
+            arbitrator_vote_deadline: current.arbitrator_vote_deadline,
+        };
+        evaluate_quorum(&context, &Self::ring_members_as_voters(current, &current.member_progress))
     }
 
     /// True if the forming ring lacks quorum only because some votes are still bound to an earlier
@@ -249,18 +232,8 @@ impl Ring {
         else {
             return false;
         };
-        let last_quorate = forming
-            .member_states
-            .values()
-            .flat_map(|s| s.last_quorate_members.iter().copied())
-            .collect();
-        self.evaluate_quorum_of(
-            &Self::ring_members_as_voters(forming, &token.member_progress),
-            &last_quorate,
-            None,
-        )
-        .reason
-            == QuorumReason::VotesBound
+        let voters = Self::ring_members_as_voters(forming, &token.member_progress);
+        self.evaluate_quorum_without_tie_vote(&voters).reason == QuorumReason::VotesBound
     }
 
     /// Emits a view if the ring has gained or lost quorum, or if another `QuorumReason` applies
@@ -274,7 +247,7 @@ impl Ring {
         {
             return;
         }
-        self.sync_lease_and_vote_rules_with_quorum(now);
+        self.sync_lease_with_quorum(now);
         if previous.quorate
             || self.quorum.quorate
             || kind(&previous.reason) != kind(&self.quorum.reason)
@@ -283,49 +256,16 @@ impl Ring {
         }
     }
 
-    /// Updates the lease and the `wait_for_all` and `last_man_standing` state to match
-    /// `self.quorum`.
-    fn sync_lease_and_vote_rules_with_quorum(&mut self, now: Time) {
+    fn sync_lease_with_quorum(&mut self, now: Time) {
         let timing = self.ring_timing();
         let confirmed_at = self.current_ring.members_confirmed_at.unwrap_or(now);
         if self.quorum.quorate && !self.quorum_lease.start_or_extend(now, confirmed_at, timing) {
             // The token was away for so long that others may have gone on without this node.
             self.quorum = Quorum { quorate: false, reason: QuorumReason::NoRing, ..self.quorum };
         }
-        if self.quorum.quorate {
-            self.last_quorate_members = self.current_ring.members.iter().copied().collect();
-            self.is_waiting_for_all = false;
-            // A quorate ring ends `wait_for_all` for every member, including those that have not
-            // seen all nodes themselves.
-            self.current_ring.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
-            self.lower_expected_votes_at =
-                self.settings.vote_rules.last_man_standing.map(|window| now + window);
-        } else {
+        if !self.quorum.quorate {
             self.quorum_lease.release();
-            self.lower_expected_votes_at = None;
-            let lost = matches!(
-                self.quorum.reason,
-                QuorumReason::TooFewVotes | QuorumReason::NeedsArbitrator
-            );
-            self.is_waiting_for_all |= lost && self.settings.vote_rules.waits_for_all();
         }
-    }
-
-    /// Implements `last_man_standing`: once a quorate ring has lasted for the configured time, the
-    /// expected votes drop to its members' votes. They stay at two or more unless there is a tie
-    /// breaker.
-    pub(super) fn lower_expected_votes_if_due(&mut self, now: Time) {
-        if self.lower_expected_votes_at.take_if(|at| *at <= now).is_none()
-            || self.phase != Phase::Operational
-        {
-            return;
-        }
-        let min_votes = if self.settings.vote_rules.tie_breaker.is_some() { 1 } else { 2 };
-        let votes: u32 = self.current_ring.member_states.values().map(|s| s.votes).sum();
-        let expected = votes.max(min_votes);
-        self.lowered_expected_votes = Some(expected);
-        self.current_ring.member_states.values_mut().for_each(|s| s.expected_votes = expected);
-        self.reevaluate_quorum(now);
     }
 
     /// Releases the quorum lease and emits an inquorate view. Does nothing if no lease is held.

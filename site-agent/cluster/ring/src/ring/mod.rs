@@ -77,13 +77,8 @@ pub struct Ring {
     lent_lease: Option<LentLease>,
     quorum: Quorum,
     view: Option<View>,
-    last_quorate_members: NodeSet,
-    /// True if `wait_for_all` applies and this node has not been in a quorate ring since it started
-    /// or last had too few votes. `Input::StopWaitingForAll` also clears it.
-    is_waiting_for_all: bool,
-    /// Set by `last_man_standing`. Overrides the configured expected votes.
-    lowered_expected_votes: Option<u32>,
-    lower_expected_votes_at: Option<Time>,
+    /// This node has not been in a quorate ring since it started. See the `votes` module.
+    is_newcomer: bool,
     leave_deadline: Option<Time>,
     /// Prevents the same alarm from being raised for every new ring.
     last_votes_mismatch_alarm: Option<Alarm>,
@@ -147,10 +142,7 @@ impl Ring {
             lent_lease: None,
             quorum,
             view: None,
-            last_quorate_members: NodeSet::new(),
-            is_waiting_for_all: settings.vote_rules.waits_for_all(),
-            lowered_expected_votes: None,
-            lower_expected_votes_at: None,
+            is_newcomer: true,
             leave_deadline: None,
             last_votes_mismatch_alarm: None,
             next_step_due_at: None,
@@ -179,9 +171,7 @@ impl Ring {
     fn expected_votes(&self) -> u32 {
         let node_votes = || self.settings.node_votes.iter().map(|n| n.1).sum::<u32>();
         let rules = &self.settings.vote_rules;
-        self.lowered_expected_votes
-            .or(rules.expected_votes)
-            .unwrap_or_else(|| node_votes() + rules.arbitrator_votes)
+        rules.expected_votes.unwrap_or_else(|| node_votes() + rules.arbitrator_votes)
     }
 
     /// Processes one input. Afterwards the caller must drain `poll_effect`.
@@ -216,10 +206,7 @@ impl Ring {
 
     fn handle_input(&mut self, now: Time, input: Input) {
         match input {
-            Input::Tick => {
-                self.resend_token_or_declare_it_lost(now);
-                self.lower_expected_votes_if_due(now);
-            }
+            Input::Tick => self.resend_token_or_declare_it_lost(now),
             Input::Received { from, bytes } => self.handle_packet(now, from, bytes),
             Input::Reachability { node, is_reachable } => {
                 self.handle_reachability(now, node, is_reachable);
@@ -251,16 +238,13 @@ impl Ring {
                 self.app_state = app_state.slice(..app_state.len().min(MAX_APP_STATE_BYTES));
             }
             Input::Reconfigure(settings) => self.reconfigure(now, settings),
-            Input::StopWaitingForAll => {
-                self.is_waiting_for_all = false;
-                self.current_ring
-                    .member_states
-                    .values_mut()
-                    .for_each(|s| s.is_waiting_for_all = false);
-                if self.phase == Phase::Operational {
-                    // Form a new ring, because the other nodes learn of the change from the state
-                    // exchange.
-                    self.start_gathering(now, "an operator cancelled wait_for_all");
+            Input::AbsentNodesOff { ring } => {
+                if ring == self.current_ring.id {
+                    self.current_ring.are_absent_nodes_off = true;
+                    if self.phase == Phase::Operational {
+                        self.reevaluate_quorum(now);
+                        self.request_token(now);
+                    }
                 }
             }
             Input::Leave => {
@@ -341,8 +325,10 @@ impl Ring {
             return self.pending_effects.push_back(Effect::Alarm(Alarm::SettingsRejected(e)));
         }
         self.settings = settings;
-        self.configured_nodes = self.settings.node_ids();
-        self.lowered_expected_votes = None;
+        let previous_nodes =
+            std::mem::replace(&mut self.configured_nodes, self.settings.node_ids());
+        // The proof does not cover a node that is new in the settings.
+        self.current_ring.are_absent_nodes_off &= self.configured_nodes == previous_nodes;
         let nodes = &self.configured_nodes;
         self.connectivity.node_reports.retain(|n, _| nodes.contains(n));
         self.connectivity.reachable_peers.retain(|n| nodes.contains(n));
@@ -426,7 +412,6 @@ impl Ring {
         let mut deadlines = vec![
             self.quorum_lease_deadline(),
             self.leave_deadline,
-            self.lower_expected_votes_at,
             self.connectivity.next_join_broadcast_at,
         ];
         match self.phase {

@@ -60,6 +60,7 @@ pub(super) struct RingState {
     /// Copied from the token at its last visit.
     pub(super) member_progress: Vec<MemberProgress>,
     pub(super) arbitrator_vote_deadline: Option<Time>,
+    pub(super) are_absent_nodes_off: bool,
     /// True if the members have enough votes for quorum. The quorum lease of the old ring then
     /// continues while this ring forms (see the `quorum_lease` module).
     pub(super) would_be_quorate: bool,
@@ -116,6 +117,7 @@ impl RingState {
             is_token_wanted: false,
             member_progress: Vec::new(),
             arbitrator_vote_deadline: None,
+            are_absent_nodes_off: false,
             would_be_quorate: false,
         }
     }

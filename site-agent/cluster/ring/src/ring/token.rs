@@ -105,6 +105,12 @@ impl Ring {
         token.shortest_timeout = token.shortest_timeout.min(self.settings.timing.token_timeout);
         self.forming_or_current_ring_mut().shortest_token_timeout = Some(token.shortest_timeout);
         self.renew_lease_and_bind_vote(now);
+        if self.phase == Phase::Operational && self.quorum.quorate {
+            // The open token has gone round, so each member has installed this ring, and no longer
+            // counts any of the others as off.
+            self.is_newcomer = false;
+            self.current_ring.member_states.values_mut().for_each(|s| s.is_newcomer = false);
+        }
         let before = token.clone();
         let backlogged = token
             .member_progress
@@ -246,8 +252,7 @@ impl Ring {
             obligation_set: self.obligation_set.clone(),
             votes: self.settings.votes_of(self.local_id()),
             expected_votes: self.expected_votes(),
-            is_waiting_for_all: self.is_waiting_for_all,
-            last_quorate_members: self.last_quorate_members.clone(),
+            is_newcomer: self.is_newcomer,
             app_state: self.app_state.clone(),
             group_memberships: self.process_groups.local_memberships(),
         }

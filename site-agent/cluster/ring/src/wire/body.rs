@@ -35,9 +35,8 @@ pub(crate) struct MemberState {
     pub(crate) obligation_set: NodeSet,
     pub(crate) votes: u32,
     pub(crate) expected_votes: u32,
-    /// The member has not seen all nodes yet (`wait_for_all`).
-    pub(crate) is_waiting_for_all: bool,
-    pub(crate) last_quorate_members: NodeSet,
+    /// The member has not been in a quorate ring since it started.
+    pub(crate) is_newcomer: bool,
     pub(crate) app_state: Bytes,
     /// The member's local process numbers in each group.
     pub(crate) group_memberships: BTreeMap<GroupName, Vec<u32>>,
@@ -141,8 +140,7 @@ fn put_member_state(out: &mut Vec<u8>, s: &MemberState) {
     put_nodes(out, &s.obligation_set);
     out.put_u32(s.votes);
     out.put_u32(s.expected_votes);
-    out.put_u8(u8::from(s.is_waiting_for_all));
-    put_nodes(out, &s.last_quorate_members);
+    out.put_u8(u8::from(s.is_newcomer));
     out.put_u16(s.app_state.len() as u16);
     out.put_slice(&s.app_state);
     out.put_u16(s.group_memberships.len() as u16);
@@ -158,8 +156,7 @@ fn put_member_state(out: &mut Vec<u8>, s: &MemberState) {
 fn decode_member_state(r: &mut Reader) -> Result<MemberState, DecodeError> {
     let (previous_ring, received_up_to, stable_up_to, obligation_set) =
         (r.read_ring_id()?, r.read_seq()?, r.read_seq()?, decode_nodes(r)?);
-    let (votes, expected_votes, is_waiting_for_all, last_quorate_members) =
-        (r.read_u32()?, r.read_u32()?, r.read_u8()? == 1, decode_nodes(r)?);
+    let (votes, expected_votes, is_newcomer) = (r.read_u32()?, r.read_u32()?, r.read_u8()? == 1);
     validate_votes(votes, expected_votes)?;
     if stable_up_to > received_up_to {
         return Err("stable sequence number exceeds the received one");
@@ -181,8 +178,7 @@ fn decode_member_state(r: &mut Reader) -> Result<MemberState, DecodeError> {
         obligation_set,
         votes,
         expected_votes,
-        is_waiting_for_all,
-        last_quorate_members,
+        is_newcomer,
         app_state,
         group_memberships,
     })

@@ -75,8 +75,7 @@ fn sample_bodies() -> Vec<Vec<u8>> {
         obligation_set: node_set(&[1, 2]),
         votes: 1,
         expected_votes: 3,
-        is_waiting_for_all: true,
-        last_quorate_members: node_set(&[1, 2, 3]),
+        is_newcomer: true,
         app_state: Bytes::from_static(b"0.12.3"),
         group_memberships: BTreeMap::from([(group.clone(), vec![7, 8])]),
     };

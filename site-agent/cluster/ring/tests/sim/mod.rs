@@ -68,6 +68,7 @@ enum Event {
     ProbeLinks(NodeId),
     RingSeqPersisted { node: NodeId, incarnation: u64, seq: u64 },
     Reconfigure(NodeId),
+    AbsentNodesOff(NodeId, RingId),
     PauseEnded(NodeId, u64),
     ArbitratorVoteRequest { node: NodeId, ring: RingId, requested_at: u64 },
     ArbitratorVoteGranted { node: NodeId, ring: RingId, requested_at: u64 },
@@ -337,6 +338,7 @@ impl Simulation {
                 let settings = self.settings(id);
                 self.step_node(id, Input::Reconfigure(settings));
             }
+            Event::AbsentNodesOff(id, ring) => self.step_node(id, Input::AbsentNodesOff { ring }),
             Event::PauseEnded(id, until) => {
                 if self.node_mut(id).paused_until == until {
                     self.node_mut(id).paused_until = 0;
@@ -515,12 +517,20 @@ impl Simulation {
                 Event::ArbitratorVoteRequest { node: id, ring, requested_at },
             );
         }
+        // A fencing proves that the absent nodes are off. They may start again at any time.
+        let is_off = |n: &NodeId| self.nodes.get(n).is_none_or(|node| node.ring.is_none());
+        if self.config.vote_rules.arbitrator_votes > 0
+            && view.ring.seq.is_multiple_of(2)
+            && view.absent_nodes.iter().all(|(n, _)| is_off(n))
+        {
+            self.schedule_event(self.now + 20 * MS, Event::AbsentNodesOff(id, view.ring));
+        }
         let quorate = view.quorum.quorate;
         let now = self.now;
         self.node_mut(id).view_history.push((now, view));
         self.lend_quorum_lease_if_even_id(id);
         let rules = &self.config.vote_rules;
-        if quorate && !rules.two_node && rules.last_man_standing.is_none() {
+        if quorate && !rules.two_node {
             self.assert_no_conflicting_quorum_leases();
         }
     }

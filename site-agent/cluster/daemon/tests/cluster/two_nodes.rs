@@ -1,0 +1,88 @@
+//! Two sites of two nodes, with the token timeout that the profile `lan` gives.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use tierce_rig::sites::{ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig};
+
+use super::harness::has_prerequisites;
+use super::operator_commands::run_tierce_cli;
+use super::sites::{default_rig_options, start_sites_with_service, wait_until};
+
+/// Without a renewal, the service would have stopped after this long.
+const LAPSE_TIME: Duration = Duration::from_secs(5);
+
+/// Returns the rig, the machine that serves, and the idle one. A fenced node does not return.
+fn start_pairs(ignores_arbitrator: bool) -> (MultiNodeRig, usize, usize) {
+    let (sites, host) = start_sites_with_service(&MultiNodeOptions {
+        has_two_nodes: true,
+        ignores_arbitrator,
+        uses_profile_token: true,
+        ..default_rig_options(600, ClusterStack::Tierce)
+    });
+    sleep(Duration::from_secs(4)); // Both nodes learn for certain which one serves.
+    (sites, host, 1 - host)
+}
+
+fn wait_for_fencing(sites: &MultiNodeRig, n: usize) {
+    wait_until(sites, "the idle node is fenced", || {
+        let history = run_tierce_cli(sites, 1 - n, "fence history").ok()?;
+        history.contains("without power").then_some(())
+    });
+}
+
+fn assert_service_never_stopped(sites: &MultiNodeRig, host: usize) {
+    let runs = (sites.machines_running_witness("web"), sites.witness("web").run_history().len());
+    assert_eq!(runs, (vec![host], 1), "{}", sites.log_tails());
+}
+
+#[test]
+fn death_of_idle_node_interrupts_nothing_and_survivor_needs_no_arbitrator() {
+    if !has_prerequisites(&[]) {
+        return;
+    }
+    let (sites, host, idle) = start_pairs(false);
+    sites.bmc(idle).lock_machine().power_off();
+    wait_for_fencing(&sites, idle);
+    sites.net().isolate(ARBITRATOR_INDEX);
+    sleep(LAPSE_TIME);
+    assert_service_never_stopped(&sites, host);
+}
+
+#[test]
+fn cut_without_reachable_arbitrator_leaves_the_serving_node_on() {
+    if !has_prerequisites(&[]) {
+        return;
+    }
+    let (sites, host, idle) = start_pairs(false);
+    sites.net().isolate(ARBITRATOR_INDEX);
+    sites.set_link_cut(host, idle, true);
+    wait_for_fencing(&sites, idle);
+    wait_until(&sites, "the site serves", || {
+        (sites.machines_running_witness("web") == [host]).then_some(())
+    });
+    assert_eq!(sites.bmc(host).ipmi_power_off_count(), 0, "{}", sites.log_tails());
+}
+
+#[test]
+fn two_node_cut_spares_the_serving_node_and_a_lone_node_starts_after_confirm_off() {
+    if !has_prerequisites(&[]) {
+        return;
+    }
+    let (sites, host, idle) = start_pairs(true);
+    sites.set_link_cut(host, idle, true);
+    wait_for_fencing(&sites, idle);
+    assert_eq!(sites.bmc(host).ipmi_power_off_count(), 0, "{}", sites.log_tails());
+
+    for n in [host, idle] {
+        sites.bmc(n).power_off().unwrap();
+    }
+    std::fs::remove_file(sites.machine_file_path(host, "booted")).unwrap(); // Skips the boot delay.
+    sites.power_on(host).unwrap();
+    let idle_name = tierce_rig::cluster::BmcCluster::node_name(idle);
+    wait_until(&sites, "the confirmation is accepted", || {
+        sites.bmc(host).lock_machine().init_pid()?;
+        run_tierce_cli(&sites, host, &format!("nodes confirm-off {idle_name} --note looked")).ok()
+    });
+    wait_until(&sites, "the lone node acts for its site", || sites.find_active_agent(0));
+}

@@ -122,6 +122,7 @@ impl Config {
         });
         Some(NodeSettings {
             node: self.node.clone()?,
+            cluster_name: Some(self.site.clone()),
             state_dir: cluster.cib_dir.unwrap_or_else(|| self.data.join("site")),
             control_socket: cluster.socket?,
             key_files: cluster.key_files.unwrap_or_else(|| vec![self.data.join("site.key")]),

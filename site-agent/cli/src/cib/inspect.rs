@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use tierce_cib::agents::AgentCheckReport;
 use tierce_cib::ids::IdIndex;
 use tierce_cib::schema::{Problem, SchemaError, SchemaVersion, Severity};
+use tierce_cib::support::find_unsupported;
 use tierce_cib::upgrade::{self, UpgradedCib};
 use tierce_cib::verify;
 use tierce_cib::views::resources::{Resource, ResourceKind, top_level_resources};
@@ -48,6 +49,7 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
         Err(error) => (AgentCheckReport::default(), Some(error.to_string())),
     };
     report.problems.extend(agent_report.problems.iter().cloned());
+    report.problems.extend(find_unsupported(&doc).into_iter().map(|found| found.problem));
     let absent = agents::missing_agents_notice(&agent_report);
     let errors = report.problems.iter().filter(|problem| problem.severity == Severity::Error);
     let errors = errors.count();

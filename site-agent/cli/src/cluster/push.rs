@@ -92,7 +92,7 @@ pub(super) fn review_and_push(
         });
     }
     eprint!("{}{}", join_escaped_lines(&changes), format_consequences(&consequences, force, false));
-    reject_uncontained_resources(&consequences)?;
+    reject_unforceable_consequences(&consequences)?;
     if refuses {
         let first = consequences.iter().find(|finding| finding.blocks_unforced_push());
         let message =
@@ -120,9 +120,9 @@ pub(super) fn review_and_push(
     print_success(ctx, success_message)
 }
 
-/// Fails if there is a `Consequence::Uncontained`, a resource that could outlive its lease.
-/// `--force` cannot override this.
-pub(crate) fn reject_uncontained_resources(consequences: &[Consequence]) -> Result<(), Failure> {
+/// Fails if a resource could outlive its lease, or if the nodes would not carry out a part of the
+/// configuration. `--force` cannot override this.
+pub(crate) fn reject_unforceable_consequences(consequences: &[Consequence]) -> Result<(), Failure> {
     consequences.iter().try_for_each(|consequence| match consequence {
         Consequence::Uncontained(finding) => Err(Failure::new(
             codes::UNSAFE_WITHOUT_FORCE,
@@ -130,6 +130,13 @@ pub(crate) fn reject_uncontained_resources(consequences: &[Consequence]) -> Resu
             "nothing was changed",
             remedy!("docs/containment.md"),
             finding.remedy.clone(),
+        )),
+        Consequence::Unsupported { message, remedy } => Err(Failure::new(
+            codes::INVALID_FILE,
+            escape_controls(message),
+            "nothing was changed",
+            remedy!("docs/cib-support.md"),
+            remedy!("{remedy}"),
         )),
         _ => Ok(()),
     })

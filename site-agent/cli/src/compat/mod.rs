@@ -8,8 +8,10 @@
 //! | `route` | decides how to emulate a command line |
 //! | `snapshot` | runs the original on a copy of the CIB, and submits what it has changed |
 //! | `live` | waits, restarts and fences, which needs the running site |
+//! | `corosync_conf` | shows pcs a `corosync.conf` with the site's nodes |
 //! | `ring` | shows the ring as corosync's programs do |
 
+mod corosync_conf;
 mod live;
 mod ring;
 mod route;
@@ -65,6 +67,11 @@ fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitC
     };
     let text = match route {
         EmulationMode::OriginalProgram => return Err(exec_failure(name, &original.exec())),
+        EmulationMode::Pcs => {
+            // Most commands of pcs do not read the file, so it also runs without it.
+            let _ = corosync_conf::overlay_for_this_process(socket);
+            return Err(exec_failure(name, &original.exec()));
+        }
         EmulationMode::OriginalOnCibCopy(status) => {
             return snapshot::run(socket, name, original, status);
         }

@@ -20,6 +20,8 @@ pub(super) enum EmulationMode {
     OriginalOnCibCopy(StatusSectionEdits),
     /// Tierce's own implementation of the command, which resource agents also use.
     BuiltinCommand,
+    /// Runs the real pcs with a `corosync.conf` that describes the site.
+    Pcs,
     CrmResource,
     Crmadmin,
     StonithAdmin,
@@ -77,6 +79,7 @@ pub(super) fn select_emulation_mode(
     };
     match name {
         _ if has("--help --help-all --version -? -$") => EmulationMode::OriginalProgram,
+        "pcs" => EmulationMode::Pcs,
         "booth" => EmulationMode::Unsupported(remedy!(
             "{}; for the members: {}",
             Tierce::Tickets,
@@ -91,8 +94,9 @@ pub(super) fn select_emulation_mode(
         "stonith_admin" if has("-M --metadata -I --list-installed -K --validate") => {
             EmulationMode::OriginalProgram
         }
-        // These options would start a resource without checking its ticket.
-        "crm_resource" if has("--force-start --force-promote") => {
+        // These options would start a resource without checking its ticket, or stop it in the mount
+        // namespace of pcs alone.
+        "crm_resource" if has("--force-start --force-promote --force-stop --force-demote") => {
             EmulationMode::Unsupported(Verb::ClusterTry.into())
         }
         _ if uses_other_cib => EmulationMode::OriginalProgram,

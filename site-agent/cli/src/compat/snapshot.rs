@@ -11,11 +11,12 @@ use tierce_cib::xml::{Document, Element};
 use tierce_cluster::control::{Consequence, call_node, query_node_state};
 use tierce_cluster::request::{FenceNode, PushCib, UpdateStatus};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
+use tierce_scheduler::dampening::DAMPENED_VALUES_ELEMENT;
 use tierce_scheduler::history::StatusChange;
 
 use super::route::StatusSectionEdits;
 use crate::cib::change::ensure_valid;
-use crate::cluster::push::{collect_consequences, reject_uncontained_resources};
+use crate::cluster::push::{collect_consequences, reject_unforceable_consequences};
 use crate::codes;
 use crate::failure::Failure;
 use crate::format::escape_controls;
@@ -43,12 +44,7 @@ pub(super) fn run(
     if let Some(coordinator) = state.coordinator {
         old.set_attr(old.root().node_id(), "dc-uuid", &coordinator.to_string());
     }
-    // Leave Tierce's fencing history out of the copy. Pacemaker's programs alter its text when they
-    // rewrite the file, which would look like a forbidden change of the status.
-    let records = old.root().child("status").and_then(|status| status.child("fencings"));
-    if let Some(records) = records.map(Element::node_id) {
-        old.remove(records);
-    }
+    make_status_survive_rewriting(&mut old);
     // A CIB contains passwords, and `NamedTempFile` is readable only by its owner.
     let copy = tempfile::NamedTempFile::new().map_err(|e| refused_request_failure(&e))?;
     let text = old.to_xml();
@@ -76,6 +72,31 @@ pub(super) fn run(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Removes from the status what Pacemaker's programs would alter, because that would look like a
+/// forbidden change. `crm_diff` confuses the entries of Tierce's own lists, which have no ids. All
+/// programs rewrite the characters outside printable ASCII, as in an agent's exit reason.
+fn make_status_survive_rewriting(doc: &mut Document) {
+    for name in ["fencings", DAMPENED_VALUES_ELEMENT] {
+        let list = doc.root().child("status").and_then(|status| status.child(name));
+        if let Some(list) = list.map(Element::node_id) {
+            doc.remove(list);
+        }
+    }
+    let is_altered = |c: char| !(' '..='~').contains(&c);
+    let elements = doc.root().children_named("status").flat_map(Element::descendants);
+    let replacements: Vec<_> = elements
+        .flat_map(|element| {
+            let affected = element.attrs().filter(|(_, value)| value.contains(is_altered));
+            affected.map(move |(name, value)| {
+                (element.node_id(), name.to_owned(), value.replace(is_altered, " "))
+            })
+        })
+        .collect();
+    for (element, name, value) in replacements {
+        doc.set_attr(element, &name, &value);
+    }
+}
+
 fn submit_changes(
     socket: &Path,
     old: &Document,
@@ -101,8 +122,10 @@ fn submit_changes(
     changes.into_iter().try_for_each(send).map_err(|e| failure_from_control_error(&e))
 }
 
-fn canonical_configuration(doc: &Document) -> (Option<&str>, Option<String>) {
-    (doc.root().attr("validate-with"), doc.root().child("configuration").map(canonical::serialize))
+fn canonical_configuration(doc: &Document) -> ([Option<&str>; 3], Option<String>) {
+    let settings = ["validate-with", "remote-tls-port", "remote-clear-port"];
+    let configuration = doc.root().child("configuration").map(canonical::serialize);
+    (settings.map(|name| doc.root().attr(name)), configuration)
 }
 
 fn push_configuration(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure> {
@@ -115,7 +138,10 @@ fn push_configuration(socket: &Path, old: &Document, mut new: Document) -> Resul
         Err(Failure::new(code, message, "nothing was changed", Tierce::CibShow, next))
     };
     let consequences = collect_consequences(socket, old, &new)?;
-    reject_uncontained_resources(&consequences)?;
+    reject_unforceable_consequences(&consequences)?;
+    for note in consequences.iter().filter(|c| matches!(c, Consequence::NoEffect { .. })) {
+        eprintln!("note: {}", escape_controls(&note.to_string()));
+    }
     for finding in consequences.into_iter().filter(Consequence::blocks_unforced_push) {
         if matches!(finding, Consequence::OutdatedVersion { .. }) {
             let message = "somebody else has changed the configuration at the same time";

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use tierce_cib::ids::IdIndex;
+use tierce_cib::support::{Support, UnsupportedUse, find_unsupported};
 use tierce_cib::views::constraints::{
     Constraint, ConstraintSpec, ConstraintTarget, parse_constraints, tag_members,
 };
@@ -132,8 +133,17 @@ fn convert_ticket_constraints(doc: &Document, profile: Option<&str>) -> Conversi
         let message = "nothing depends on a ticket: there is no rsc_ticket constraint";
         conversion.notes.push(ConversionNote::new(None, "rsc_ticket", Warning, message.to_owned()));
     }
+    conversion.notes.extend(find_unsupported(doc).into_iter().map(note_unsupported_use));
     conversion.generated_text = output.into_string();
     conversion
+}
+
+fn note_unsupported_use(UnsupportedUse { support, problem }: UnsupportedUse) -> ConversionNote {
+    let (level, message) = match support {
+        Support::Refused => (Warning, format!("{}; {}", problem.message, problem.hint)),
+        _ => (Info, problem.message),
+    };
+    ConversionNote::new(problem.line as usize, &problem.element_label, level, message)
 }
 
 /// Returns the ids of the top-level resources that are, or contain, a resource that the constraint
@@ -236,6 +246,14 @@ mod tests {
         );
         let fast = convert_sample_cib("3s", GROUP_TICKET_CONSTRAINT, Some("lan"));
         assert!(fast.notes[1].message.contains("--profile wan gives 8 s"), "{fast:?}");
+    }
+
+    #[test]
+    fn refused_features_warn_and_name_the_alternative() {
+        let doc = Document::parse("<cib remote-tls-port='1234'><configuration/></cib>").unwrap();
+        let note = convert_ticket_constraints(&doc, None).notes.pop().unwrap();
+        assert!(note.level == Warning && note.message.contains("remote-tls-port"), "{note:?}");
+        assert!(note.message.contains("run Tierce beside it"), "{note:?}");
     }
 
     #[test]

@@ -134,6 +134,9 @@ fn verify_reports_errors_and_warnings_with_line_numbers() {
     let warned = files.write("warned.xml", &SAMPLE_CIB.replace("node=\"n1\"", "node=\"n2\""));
     run_tierce(&["cib", "verify", &warned]).assert_success();
     run_expecting_code(&["cib", "verify", &warned, "--strict"], 78);
+    let port = files.write("port.xml", &SAMPLE_CIB.replace("<cib ", "<cib remote-tls-port=\"1\" "));
+    let run = run_expecting_code(&["cib", "verify", &port, "--strict"], 78);
+    assert!(run.stdout.contains("do not carry out remote-tls-port"), "{run:#?}");
     let cycle = SAMPLE_CIB
         .replace("</resources>", r#"<primitive id="db" class="systemd" type="x"/></resources>"#);
     let cycle = cycle.replace(

@@ -27,6 +27,7 @@
 //! | [`durations`] | finds the invalid durations that a change introduces |
 //! | [`agents`] | checks resources against the meta-data of their agents |
 //! | [`fencing`] | checks that there is a way to fence |
+//! | [`support`] | finds what Tierce's own nodes do not carry out |
 //! | [`verify`] | runs the checks that need only the document |
 //! | [`views`] | typed views of options, resources, constraints and tags |
 //! | [`rules`] | evaluates a `rule` for a moment, a node and a resource |
@@ -48,6 +49,7 @@ pub mod patch;
 pub mod refs;
 pub mod rules;
 pub mod schema;
+pub mod support;
 pub mod time;
 pub mod upgrade;
 pub mod values;

@@ -10,7 +10,7 @@ use crate::views::options::{ClusterOptionSpec, KNOWN_OPTIONS};
 use crate::xml::Element;
 
 #[derive(Clone, Copy)]
-enum ValueType {
+pub(crate) enum ValueType {
     Boolean,
     /// A number, a score or a duration.
     Number,
@@ -28,7 +28,7 @@ const ALLOWED_VALUES_BY_OPTION: &[(&str, &[&str])] = &[
 
 const TARGET_ROLES: &[&str] = &["Started", "Stopped", "Promoted", "Unpromoted", "Master", "Slave"];
 
-const META_ATTRIBUTE_TYPES: &[(&str, ValueType)] = &[
+pub(crate) const META_ATTRIBUTE_TYPES: &[(&str, ValueType)] = &[
     ("allow-migrate", ValueType::Boolean),
     ("allow-unhealthy-nodes", ValueType::Boolean),
     ("clone-max", ValueType::Number),

@@ -9,7 +9,8 @@
 //! - Among sets with the same score, the *last* in the document wins.
 //! - Within a set, the first pair wins.
 //!
-//! A pair without a value, or with the value `#default`, is ignored.
+//! A pair without a value is ignored. The value `#default` removes the value that the name has so
+//! far, even one from a set of higher precedence. A set of lower precedence can then give another.
 
 use crate::ids::IdIndex;
 use crate::rules::RuleContext;
@@ -38,7 +39,7 @@ impl<'a> NvPairs<'a> {
         pairs
     }
 
-    /// Existing values take precedence over those in `sets`.
+    /// Existing values take precedence over those in `sets`, except that `#default` removes them.
     pub fn merge_sets(
         &mut self,
         sets: impl Iterator<Item = Element<'a>>,
@@ -49,8 +50,12 @@ impl<'a> NvPairs<'a> {
             if !is_set_applicable(set, ids, context) {
                 continue;
             }
-            for (name, value) in pairs_in_set(set, ids) {
-                self.insert_if_absent(name, value);
+            for (name, value) in pairs_including_resets(set, ids) {
+                if is_reset(value) {
+                    self.pairs.retain(|pair| pair.0 != name);
+                } else {
+                    self.insert_if_absent(name, value);
+                }
             }
         }
     }
@@ -113,11 +118,21 @@ pub fn pairs_in_set<'a>(
     set: Element<'a>,
     ids: &IdIndex<'a>,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pairs_including_resets(set, ids).filter(|(_, value)| !is_reset(value))
+}
+
+fn is_reset(value: &str) -> bool {
+    value.eq_ignore_ascii_case("#default")
+}
+
+fn pairs_including_resets<'a>(
+    set: Element<'a>,
+    ids: &IdIndex<'a>,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
     set.children_named("nvpair").filter_map(|pair| {
         let source = ids.resolve_ref(pair)?;
         let name = pair.attr("name").or_else(|| source.attr("name"))?;
-        let value = source.attr("value").filter(|value| *value != "#default")?;
-        Some((name, value))
+        Some((name, source.attr("value")?))
     })
 }
 
@@ -159,6 +174,14 @@ mod tests {
     fn ties_go_to_last_set_and_first_pair() {
         let text = set_xml("x", "0", &[("a", "1")]) + &set_xml("y", "0", &[("a", "2"), ("a", "3")]);
         assert_eq!(format_effective_pairs(&text), "a=2 ");
+    }
+
+    #[test]
+    fn default_removes_higher_value_and_lets_lower_one_apply() {
+        let text = set_xml("x", "9", &[("a", "1"), ("b", "1"), ("c", "#default")])
+            + &set_xml("y", "5", &[("a", "#default"), ("b", "#DEFAULT"), ("c", "2")])
+            + &set_xml("z", "1", &[("b", "3")]);
+        assert_eq!(format_effective_pairs(&text), "c=2 b=3 ");
     }
 
     #[test]

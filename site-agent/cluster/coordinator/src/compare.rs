@@ -13,18 +13,24 @@ use tierce_cib::durations;
 use tierce_cib::ids::IdIndex;
 use tierce_cib::refs::remote_node_names;
 use tierce_cib::rules::RuleContext;
+use tierce_cib::support::{self, Support, UnsupportedUse};
 use tierce_cib::time::Moment;
 use tierce_cib::values;
 use tierce_cib::version::Version;
 use tierce_cib::views::options::ClusterOptions;
-use tierce_cib::views::ticket_deps::{TicketDependencies, ticket_dependencies};
+use tierce_cib::views::ticket_deps::{
+    TicketDependencies, resources_with_meta_attribute, ticket_dependencies,
+};
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::Tierce;
 use tierce_scheduler::simulate::{ChangeKind, crm_mon_xml};
-use tierce_scheduler::{Error, schedule};
+use tierce_scheduler::{Error, ResourceFamilies, schedule};
 use tierce_ticket::finding::Finding;
 
-use crate::node_list::{NodeList, configured_nodes, ensure_nodes_section, reconcile_nodes};
+use crate::cluster_name;
+use crate::node_list::{
+    NodeList, configured_nodes, ensure_nodes_section, reconcile_nodes, unknown_node_names,
+};
 
 /// Something that an operator should know before a configuration is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +114,22 @@ pub enum Consequence {
         /// Names the element and its invalid value, and gives examples of valid durations.
         message: String,
     },
+    /// The change adds something that the nodes do not carry out, such as a remote node.
+    Unsupported {
+        /// Names the element and the reason.
+        message: String,
+        remedy: String,
+    },
+    /// The change adds a setting that is harmless, but has no effect on these nodes.
+    NoEffect {
+        /// Names the element and the reason.
+        message: String,
+    },
+    /// The option `cluster-name` would change, and rules depend on it.
+    ClusterRenamed {
+        old: String,
+        new: String,
+    },
 }
 
 /// A site-wide safeguard that a cluster option can disable.
@@ -124,7 +146,9 @@ pub enum SiteSafeguard {
 impl SiteSafeguard {
     const ALL: [Self; 3] = [Self::Fencing, Self::Quorum, Self::Recovery];
 
-    fn is_disabled(self, options: &ClusterOptions<'_>) -> bool {
+    fn is_disabled_in(self, doc: &Document, now: Moment) -> bool {
+        let context = RuleContext { now: Some(now), ..RuleContext::default() };
+        let options = ClusterOptions::from_document(doc, &IdIndex::new(doc), &context);
         match self {
             Self::Fencing => !values::is_true(options.get("fencing-enabled")),
             Self::Quorum => options
@@ -137,7 +161,8 @@ impl SiteSafeguard {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopCause {
-    /// The change deletes the resource, or a changed element names the resource or its node.
+    /// The change deletes the resource, names its node, or names it or a resource that constraints
+    /// tie to it. Or the change ends a maintenance that has held the stop back.
     DirectChange,
     /// Nothing in the change mentions the resource, so the stop is probably unintended.
     SideEffect,
@@ -157,6 +182,7 @@ impl Consequence {
             | Self::InterruptsResources { .. }
             | Self::AgentsNotInstalled { .. }
             | Self::Warning(_)
+            | Self::NoEffect { .. }
             | Self::StopsResources { cause: StopCause::DirectChange, .. } => false,
             Self::UnknownNodes { .. }
             | Self::SwappedNodeIds { .. }
@@ -169,14 +195,16 @@ impl Consequence {
             | Self::AgentMismatch { .. }
             | Self::Uncontained(_)
             | Self::InvalidDuration { .. }
+            | Self::Unsupported { .. }
+            | Self::ClusterRenamed { .. }
             | Self::StopsResources { .. } => true,
         }
     }
 
     /// True if the configuration is refused even with `--force`, because the site could not accept
-    /// a ticket grant under it.
+    /// a ticket grant under it, or would not carry it out.
     pub fn blocks_forced_push(&self) -> bool {
-        matches!(self, Self::Uncontained(_))
+        matches!(self, Self::Uncontained(_) | Self::Unsupported { .. })
     }
 
     /// True if this consequence also blocks a patch, which is a single edit made by a command. A
@@ -188,6 +216,7 @@ impl Consequence {
                 | Self::SwappedNodeIds { .. }
                 | Self::TicketDependencyLost { .. }
                 | Self::InvalidDuration { .. }
+                | Self::Unsupported { .. }
         )
     }
 
@@ -242,6 +271,8 @@ impl Consequence {
                 "the resource may fail to start, or run with unintended settings".to_owned()
             }
             Self::InvalidDuration { .. } => "the default applies instead".to_owned(),
+            Self::Unsupported { .. } | Self::NoEffect { .. } => "the nodes ignore it".to_owned(),
+            Self::ClusterRenamed { new, .. } => format!("rules choose the values for {new}"),
         }
     }
 }
@@ -350,15 +381,22 @@ impl fmt::Display for Consequence {
                     join_names_with_is_or_are(agents)
                 )
             }
-            Self::AgentMismatch { message } | Self::InvalidDuration { message } => {
-                f.write_str(message)
-            }
+            Self::AgentMismatch { message }
+            | Self::InvalidDuration { message }
+            | Self::NoEffect { message } => f.write_str(message),
+            Self::Unsupported { message, remedy } => write!(f, "{message}; {remedy}"),
+            Self::ClusterRenamed { old, new } => write!(
+                f,
+                "cluster-name would change from {old} to {new}, and rules depend on it: is this \
+                 the file of another site?"
+            ),
         }
     }
 }
 
 /// Returns a copy of `live` with the configuration section of `new`. Its node entries are corrected
-/// to match `node_list`.
+/// to match `node_list`. It keeps the live `cluster-name` if `new` has none, or is the file of
+/// another site.
 pub(crate) fn with_replaced_configuration(
     live: &Document,
     new: &Document,
@@ -383,6 +421,11 @@ pub(crate) fn with_replaced_configuration(
             doc.insert_copy(nodes, None, node);
         }
     }
+    if let Some(name) = cluster_name::read(live)
+        && (cluster_name::is_missing(&doc) || !unknown_node_names(&doc, node_list).is_empty())
+    {
+        cluster_name::write(&mut doc, name);
+    }
     reconcile_nodes(&mut doc, node_list);
     doc
 }
@@ -400,6 +443,8 @@ pub fn predict_consequences(
     let after = with_replaced_configuration(live, new, node_list);
     consequences.extend(find_missing_ticket_dependencies(live, &after));
     consequences.extend(find_newly_invalid_durations(live, new));
+    consequences.extend(find_newly_unsupported(live, new));
+    consequences.extend(find_changed_cluster_name(live, &after));
     consequences.extend(find_nodes_losing_fence_device(live, &after));
     consequences.extend(find_newly_disabled_safeguards(live, &after, now));
     consequences.extend(find_newly_planned_disruptions(live, &after, now));
@@ -418,6 +463,7 @@ pub(crate) fn consequences_blocking_patch(
         .chain(find_missing_ticket_dependencies(live, new));
     consequences
         .chain(find_newly_invalid_durations(live, new))
+        .chain(find_newly_unsupported(live, new))
         .filter(Consequence::blocks_patch)
         .collect()
 }
@@ -431,6 +477,26 @@ fn find_newly_invalid_durations(
             message: format!("{}: {} ({})", problem.element_label, problem.message, problem.hint),
         }
     })
+}
+
+pub(crate) fn find_newly_unsupported(
+    live: &Document,
+    new: &Document,
+) -> impl Iterator<Item = Consequence> {
+    let uses = support::find_newly_unsupported(live, new).into_iter();
+    uses.map(|UnsupportedUse { support, problem }| {
+        let message = format!("{}: {}", problem.element_label, problem.message);
+        match support {
+            Support::Refused => Consequence::Unsupported { message, remedy: problem.hint },
+            _ => Consequence::NoEffect { message },
+        }
+    })
+}
+
+fn find_changed_cluster_name(live: &Document, after: &Document) -> Option<Consequence> {
+    let (old, new) = (cluster_name::read(live)?, cluster_name::read(after)?);
+    (old != new && cluster_name::is_used_by_rules(after))
+        .then(|| Consequence::ClusterRenamed { old: old.to_owned(), new: new.to_owned() })
 }
 
 fn find_outdated_version(live: &Document, new: &Document) -> Option<Consequence> {
@@ -580,12 +646,7 @@ fn find_newly_disabled_safeguards(
     after: &Document,
     now: Moment,
 ) -> Vec<Consequence> {
-    let disabled = |doc: &Document| {
-        let (ids, context) =
-            (IdIndex::new(doc), RuleContext { now: Some(now), ..RuleContext::default() });
-        let options = ClusterOptions::from_document(doc, &ids, &context);
-        SiteSafeguard::ALL.map(|protection| protection.is_disabled(&options))
-    };
+    let disabled = |doc| SiteSafeguard::ALL.map(|safeguard| safeguard.is_disabled_in(doc, now));
     if !live.root().descendants().any(|e| e.name() == "primitive") {
         // The site has no resources yet, so disabling a safeguard endangers nothing that runs.
         return Vec::new();
@@ -603,6 +664,7 @@ struct PlannedDisruptions {
     /// For each resource, the node of each instance that stops.
     stop_nodes_by_resource: BTreeMap<String, Vec<String>>,
     moved_restarted_or_demoted_resources: BTreeSet<String>,
+    families: ResourceFamilies,
 }
 
 /// Maps the id of a clone instance, such as `db:1`, to `db`.
@@ -613,7 +675,8 @@ fn strip_instance_suffix(id: &str) -> String {
 
 fn predict_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions, Error> {
     let plan = schedule(&mut doc, now)?;
-    let mut disruptions = PlannedDisruptions::default();
+    let mut disruptions =
+        PlannedDisruptions { families: plan.resource_families(), ..PlannedDisruptions::default() };
     for change in plan.changes() {
         match change.kind {
             ChangeKind::Fence(_) => {
@@ -704,7 +767,22 @@ fn find_newly_planned_disruptions(
         };
         (is_removed(id) || stops_all(&new_plan)) && !stops_all(&live_plan)
     };
+    let is_in_maintenance = |doc| SiteSafeguard::Recovery.is_disabled_in(doc, now);
+    let ends_maintenance = is_in_maintenance(live) && !is_in_maintenance(after);
+    let disabled = resources_with_meta_attribute(after, "target-role", |role| {
+        role.eq_ignore_ascii_case("stopped")
+    });
+    // Who stops or bans a resource also means what is ordered after it or colocated with it.
+    let families = &new_plan.families;
+    let mentioned_families: BTreeSet<_> =
+        mentioned.iter().filter_map(|name| families.family_of(name)).collect();
     let is_intended = |id: &String| {
+        if ends_maintenance
+            || disabled.contains(id.as_str())
+            || families.family_of(id).is_some_and(|family| mentioned_families.contains(&family))
+        {
+            return true;
+        }
         let top = configured.get(id.as_str()).map(|dependencies| dependencies.top_level_id);
         let hosts = new_plan.stop_nodes_by_resource.get(id).into_iter().flatten();
         let mut names = hosts.map(String::as_str).chain(top).chain([id.as_str()]);

@@ -14,8 +14,10 @@
 //! | `node` | the state machine: views, commands, results and coordination |
 //! | `compare` | predicts the consequences of a new configuration |
 //! | `node_list` | reconciles the CIB with the site's configured nodes |
+//! | `cluster_name` | keeps the option `cluster-name` |
 //! | `fencing_policy` | withholds fencings that would cost quorum or hit a booting node |
 //! | `node/tickets` | holds and releases leased tickets |
+//! | `node/dampening` | times the delays of node attributes |
 //! | `node/agent`, `journal` | selects the active agent and replicates its journal |
 //! | `lease` | tracks the remaining lease time on this node |
 //!
@@ -35,6 +37,7 @@
 
 #![forbid(unsafe_code)]
 
+mod cluster_name;
 mod compare;
 mod fencing_policy;
 mod io;

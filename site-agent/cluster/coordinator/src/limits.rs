@@ -11,6 +11,8 @@ pub const MAX_JOURNAL_WRITE_BYTES: usize = 64 << 20;
 pub const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// The coordinator plans again after this long at the latest (`cluster-recheck-interval`).
 pub const CLUSTER_RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_mins(15);
+/// A shorter `cluster-recheck-interval` counts as this, so that the coordinator is not always busy.
+pub const MIN_CLUSTER_RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// How long after first gaining quorum the coordinator waits before it fences a node that it has
 /// never seen. After a power cut all machines boot at once, and some take a minute longer.
 pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_mins(2);

@@ -77,6 +77,8 @@ pub(crate) enum Message {
         ticket: String,
         result: Result<(), Vec<RemainingResource>>,
     },
+    /// Sets the option `cluster-name`, unless the CIB has it by now.
+    NameCluster(String),
     /// A node's agent wants to become active. `store_id` is used if the journal has no id yet.
     /// `ring_seq` is the quorate ring in which the node sent the claim.
     AgentClaim {

@@ -1,6 +1,7 @@
 //! The node's state machine: ring views, message delivery, and the coordinator's additional duties.
 
 mod agent;
+mod dampening;
 mod delivery;
 mod plan;
 mod requests;
@@ -32,6 +33,8 @@ use requests::PendingPush;
 #[derive(Debug)]
 pub struct NodeStartupState {
     pub cib: Document,
+    /// The default of the option `cluster-name`.
+    pub cluster_name: Option<String>,
     /// The journal on disk may be outdated, so `Node::new` marks it as incomplete.
     pub journal: Journal,
     pub node_list: NodeList,
@@ -95,6 +98,9 @@ pub struct Node {
     /// Maps the tag of a write's last chunk to the agent's write id.
     journal_write_ids_by_tag: BTreeMap<u64, u64>,
     unconfirmed_results: Vec<UnconfirmedResult>,
+    default_cluster_name: Option<String>,
+    /// When the waiting values of each dampened attribute are due, by the attribute's name.
+    dampening_deadlines: BTreeMap<String, Duration>,
     fencing_policy: FencingPolicyState,
     tie: tie::TieState,
     ring_timing: tierce_ring::Timing,
@@ -139,6 +145,8 @@ impl Node {
             unconfirmed_results: Vec::new(),
             fencing_policy: FencingPolicyState::new(stored.node_list, stored.vote_rules),
             tie: tie::TieState::default(),
+            default_cluster_name: stored.cluster_name,
+            dampening_deadlines: BTreeMap::new(),
             last_message_tag: 0,
             messages_since_digest: 0,
             cib_digest_at_last_mark: None,
@@ -188,7 +196,8 @@ impl Node {
             .filter_map(|(ticket, term)| self.leases.revocation_time(ticket, term));
         let pull = self.next_lease_pull_at().into_iter().chain(self.leases.announce_at);
         let deferrals = self.operations_awaiting_lease.iter().map(|deferred| deferred.abandon_at);
-        controller.into_iter().chain(timed).chain(pull).chain(deferrals).min()
+        let controller = controller.into_iter().chain(self.next_dampening_deadline());
+        controller.chain(timed).chain(pull).chain(deferrals).min()
     }
 
     pub fn step(&mut self, clock: ClockReading, input: Input) {
@@ -284,6 +293,7 @@ impl Node {
         }
         self.plan_if_due(clock);
         self.run_lease_timers(clock.monotonic);
+        self.run_dampening_timers(clock.monotonic);
         self.claim_or_resign_agent_role();
     }
 

@@ -9,6 +9,7 @@ use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::{Document, Element, ParseError};
 use tierce_scheduler::history::{self, NodePresence, StatusChange};
 
+use crate::cluster_name;
 use crate::journal::ReplicatedAgentState;
 use crate::limits::BUFFERED_MESSAGES_ALARM_THRESHOLD;
 use crate::message::{Message, ReplicaStamp};
@@ -175,6 +176,18 @@ impl Replica {
 
     pub(crate) fn reconcile_nodes(&mut self, node_list: &NodeList, ring: RingQuorumState) {
         reconcile_nodes(&mut self.cib, node_list);
+        if let Ok(version) = Version::from_element(self.cib.root()) {
+            version.bumped(ChangeScope::Status).write_to(&mut self.cib);
+        }
+        self.update_stamp(ring);
+    }
+
+    pub(crate) fn set_missing_cluster_name(&mut self, name: &str, ring: RingQuorumState) {
+        if !cluster_name::is_missing(&self.cib) {
+            return;
+        }
+        cluster_name::write(&mut self.cib, name);
+        // As for a new node, the epoch stays, so that no administrator's file becomes outdated.
         if let Ok(version) = Version::from_element(self.cib.root()) {
             version.bumped(ChangeScope::Status).write_to(&mut self.cib);
         }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod config_mistakes;
+mod dampening;
 mod drain;
 mod fencing;
 mod node_loss;

@@ -206,16 +206,18 @@ fn restart_digest_attributes(
 }
 
 /// Repeats a recurring operation at its interval. Returns the first result whose exit code differs
-/// from `last_rc`, or whose execution failed, for example by timing out.
+/// from `last_rc`, or whose execution failed, for example by timing out. The first run comes after
+/// `first_delay`, or else after one interval.
 pub(crate) async fn repeat_until_result_changes(
     action_executor: ActionExecutor,
     operation: Arc<Operation>,
     mut last_rc: i32,
+    mut first_delay: Option<Duration>,
 ) -> OperationResult {
     let interval =
         Duration::from_millis(operation.record.interval_ms).max(MIN_RECURRING_OPERATION_INTERVAL);
     loop {
-        sleep(interval).await;
+        sleep(first_delay.take().unwrap_or(interval)).await;
         let result = run_operation(&action_executor, &operation).await;
         if result.rc != last_rc || result.execution_status.is_some() {
             return result;

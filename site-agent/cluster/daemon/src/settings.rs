@@ -36,6 +36,8 @@ pub const SBD_WATCHDOG_FACTOR: u32 = 3;
 pub struct NodeSettings {
     /// This node's name.
     pub node: String,
+    /// The site's name, which is the default of the CIB's option `cluster-name`.
+    pub cluster_name: Option<String>,
     /// Holds the CIB and the ring sequence number.
     #[serde(rename = "folder")]
     pub state_dir: PathBuf,
@@ -341,6 +343,7 @@ impl NodeSettings {
     pub fn standalone(node: &str) -> Self {
         Self {
             node: node.to_owned(),
+            cluster_name: None,
             state_dir: "/var/lib/tierce/site".into(),
             control_socket: DEFAULT_CONTROL_SOCKET.into(),
             key_files: Vec::new(),

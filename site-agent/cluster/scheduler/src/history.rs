@@ -11,6 +11,7 @@ use tierce_cib::values::{add_scores, format_score, parse_score};
 use tierce_cib::xml::{Document, NodeId};
 
 use crate::action::Task;
+use crate::dampening::{self, DampenedValue};
 
 /// Older entries are dropped from the status.
 const MAX_FENCING_HISTORY_ENTRIES: usize = 64;
@@ -152,6 +153,19 @@ pub enum StatusChange {
         value: Option<String>,
     },
     Quorum(bool),
+    /// Like `TransientAttribute`, but plans see the value only after `FlushDampened`. It replaces
+    /// a value that is still waiting.
+    DampenedAttribute {
+        node: String,
+        name: String,
+        /// `None` removes the attribute.
+        value: Option<String>,
+        delay_ms: u64,
+    },
+    /// Writes the waiting values of this attribute, on all nodes at once.
+    FlushDampened {
+        name: String,
+    },
 }
 
 /// Caches element lookups, by node name, during one `apply_status_changes` call.
@@ -242,11 +256,18 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
                 set_ticket_attribute(doc, status, ticket, attribute, value.as_deref());
             }
             StatusChange::TransientAttribute { node, name, value } => {
+                dampening::discard(doc, node, Some(name));
                 let state = ensure_node_state(doc, status, &mut index, node);
-                let set = ensure_transient_attributes(doc, state);
-                match value {
-                    Some(value) => set_nvpair(doc, set, name, value),
-                    None => remove_nvpairs(doc, set, |known| known == name),
+                set_transient_attribute(doc, state, name, value.as_deref());
+            }
+            StatusChange::DampenedAttribute { node, name, value, delay_ms } => {
+                let (value, delay_ms) = (value.as_deref(), *delay_ms);
+                dampening::store(doc, status, DampenedValue { node, name, value, delay_ms });
+            }
+            StatusChange::FlushDampened { name } => {
+                for (node, value) in dampening::take(doc, name) {
+                    let state = ensure_node_state(doc, status, &mut index, &node);
+                    set_transient_attribute(doc, state, name, value.as_deref());
                 }
             }
             StatusChange::Quorum(has_quorum) => {
@@ -254,6 +275,14 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
                 doc.set_attr(root, "have-quorum", if *has_quorum { "1" } else { "0" });
             }
         }
+    }
+}
+
+fn set_transient_attribute(doc: &mut Document, state: NodeId, name: &str, value: Option<&str>) {
+    let set = ensure_transient_attributes(doc, state);
+    match value {
+        Some(value) => set_nvpair(doc, set, name, value),
+        None => remove_nvpairs(doc, set, |known| known == name),
     }
 }
 
@@ -559,6 +588,9 @@ fn write_history_entry(
         doc.set_attr(op, "op-digest", digest);
     }
     doc.set_attr(op, "on_node", &record.node);
+    // Without both times, `crm_mon` reports a failure in XML that pcs rejects.
+    doc.set_attr(op, "exec-time", "0");
+    doc.set_attr(op, "queue-time", "0");
     for (k, v) in &record.extra_attributes {
         doc.set_attr(op, k, v);
     }
@@ -585,6 +617,7 @@ fn reset_node_state(
     index: &mut StatusElementCache,
     node: &str,
 ) {
+    dampening::discard(doc, node, None);
     let Some(state) = find_node_state(doc, status, index, node) else {
         let state = doc.append_element(status, "node_state");
         let id = configured_node_id(doc, node);

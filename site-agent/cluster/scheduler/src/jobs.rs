@@ -62,6 +62,8 @@ pub struct Operation {
     pub reload: bool,
     /// Milliseconds.
     pub timeout: u64,
+    /// How long a recurring operation waits before its first run. It is 0 for all others.
+    pub start_delay_ms: u64,
     /// `None` if a failure is not counted.
     pub fail_count_increment: Option<i32>,
     /// The tickets that must be granted before a start or promotion runs.
@@ -112,6 +114,11 @@ impl Operation {
         let mut record = self.record.clone();
         (record.rc, record.op_status, record.timestamp) =
             (result.rc, result.execution_status, result.finished_at);
+        // Pacemaker's tools show an agent's exit code only if its execution counts as done. A
+        // failed stop keeps the derived status, so that it cannot pass for the end of the resource.
+        if record.task != Task::Stop {
+            record.op_status.get_or_insert(OpStatus::Done);
+        }
         record.extra_attributes.push(("exec-time".to_owned(), result.duration_ms.to_string()));
         record.extra_attributes.extend(result.extra_attributes.iter().cloned());
         if !result.exit_reason.is_empty() {
@@ -221,6 +228,10 @@ impl Transition<'_> {
                 parameters: self.action_attributes(action),
                 reload: action.task == Task::Reload,
                 timeout: self.action_timeout_ms(action),
+                start_delay_ms: action.rsc.filter(|_| action.interval_ms > 0).map_or(0, |rsc| {
+                    self.effective_op_options(rsc, action.task.as_str(), action.interval_ms)
+                        .start_delay_ms
+                }),
                 fail_count_increment: self.fail_count_increment(action),
                 required_tickets: self.constraints.tickets_required_for(
                     self,
@@ -340,6 +351,7 @@ impl Transition<'_> {
                 .collect(),
             reload: false,
             timeout: self.effective_op_options(rsc, task.as_str(), 0).timeout_ms,
+            start_delay_ms: 0,
             fail_count_increment: None,
             required_tickets: Vec::new(),
             contained: self.declared_containment(rsc),

@@ -65,6 +65,7 @@ mod arena;
 mod assign;
 mod bundle;
 mod constraints;
+pub mod dampening;
 mod error;
 mod facts;
 mod families;

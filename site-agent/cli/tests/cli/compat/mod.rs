@@ -2,6 +2,8 @@
 //! Pacemaker nodes.
 //!
 //! `TIERCE_COMMANDS=all` runs every line of `commands.txt`, and not only those with a star.
+//! `TIERCE_COMMANDS=states` runs every line of `everyday.txt` in each of `STATES`. A list such as
+//! `failed,clones` selects some states.
 
 use std::fs::{read_to_string, write};
 use std::path::Path;
@@ -22,6 +24,12 @@ const FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/compat
 const UNCOMPARED_CLUSTER_PROPERTIES: [&str; 5] =
     ["dc-version", "have-watchdog", "cluster-infrastructure", "cluster-name", "last-lrm-refresh"];
 
+/// `steps.sh` has the functions `enter_STATE` and `leave_STATE`. The fenced node does not return.
+const STATES: [&str; 6] = ["healthy", "failed", "groups", "clones", "maintenance", "fenced"];
+
+/// Pacemaker reports success although it restarts nothing. Tierce refuses the command.
+const INTENDED_DIFFERENCE: &str = "maintenance: pcs resource restart $rsc --wait=30";
+
 #[derive(Clone, Copy, PartialEq)]
 enum ClusterManager {
     Tierce,
@@ -32,8 +40,8 @@ enum ClusterManager {
 #[derive(Debug, PartialEq)]
 struct ClusterState {
     flattened_configuration: Vec<String>,
-    /// The ticket's state, and the location and failures of the resource `web`.
-    ticket_and_web_status: String,
+    /// The state of the ticket and the nodes, and the places, roles and failures of resources.
+    status: String,
     boot_count: usize,
 }
 
@@ -62,7 +70,9 @@ impl TestSite {
                 return pacemaker::start(machine, &root.join("etc"), &log);
             }
             let file = disk_dir.join("node.toml");
-            node_settings(n, 0..3, &disk_dir, &root.join("key")).write(&file).unwrap();
+            let mut settings = node_settings(n, 0..3, &disk_dir, &root.join("key"));
+            settings.cluster_name = Some("rig".to_owned());
+            settings.write(&file).unwrap();
             let program = Programs::locate().unwrap().path("tierce-site-node").unwrap();
             let mut node = Command::new(program);
             node.arg("run").arg(file).env("RUNTIME_DIRECTORY", "/run/tierce");
@@ -114,7 +124,7 @@ impl TestSite {
         configuration.sort();
         ClusterState {
             flattened_configuration: configuration,
-            ticket_and_web_status: status,
+            status,
             boot_count: self.boot_count.load(Ordering::SeqCst),
         }
     }
@@ -155,13 +165,22 @@ fn run_and_find_mismatches(
         "refused" | "ours" => vec![sites[0].run_shell(command)],
         _ => run_on_tierce_and_pacemaker(|n| sites[n].run_shell(command)).into(),
     };
-    let succeeds = matches!(kind, "same" | "ours");
+    let succeeds = match kind {
+        "agrees" => results[1].0 == "0",
+        _ => matches!(kind, "same" | "ours" | "reads"),
+    };
+    if kind == "agrees" && !succeeds {
+        eprintln!("Pacemaker refuses {command}: {}", results[1].1.trim());
+    }
     let unexpected = results.iter().zip(["Tierce", "Pacemaker"]).filter(|((code, out), _)| {
         (code == "0") != succeeds || *code != results[0].0 || !out.contains(expected)
     });
     let mut mismatches: Vec<_> = unexpected
         .map(|((code, out), manager)| format!("{manager}: exit code {code}: {out}"))
         .collect();
+    if kind == "reads" {
+        return mismatches;
+    }
     // Poll until the states agree, because Pacemaker writes attributes and results a moment after
     // the command has ended.
     let states = || run_on_tierce_and_pacemaker(|n| sites[n].wait_for_settled_state());
@@ -176,11 +195,32 @@ fn run_and_find_mismatches(
             let only: Vec<_> = only.collect();
             mismatches.push(format!(
                 "{manager}: {} boots, {:?}, {only:#?}",
-                state.boot_count, state.ticket_and_web_status
+                state.boot_count, state.status
             ));
         }
     }
     mismatches
+}
+
+/// Runs the starred lines of the file, or all lines. Returns the commands with a mismatch.
+fn run_command_list(sites: &[TestSite; 2], file: &str, runs_all: bool) -> Vec<String> {
+    let mut failed = Vec::new();
+    let list = read_to_string(format!("{FIXTURE_DIR}/{file}")).unwrap();
+    for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (marks, rest) = line.split_once(' ').unwrap();
+        let (command, text) = rest.split_once(" => ").unwrap_or((rest, ""));
+        if runs_all || marks.contains('*') {
+            let mismatches =
+                run_and_find_mismatches(sites, marks.trim_end_matches(['*', '+']), command, text);
+            if mismatches.is_empty() {
+                eprintln!("ok {line}");
+            } else {
+                eprintln!("WRONG {line}\n{}", mismatches.join("\n"));
+                failed.push(command.to_owned());
+            }
+        }
+    }
+    failed
 }
 
 #[test]
@@ -191,25 +231,27 @@ fn pcs_and_crmsh_behave_as_on_pacemaker() {
     ) {
         return;
     }
-    let all = std::env::var("TIERCE_COMMANDS").is_ok_and(|which| which == "all");
+    let selection = std::env::var("TIERCE_COMMANDS").unwrap_or_default();
     let sites = [ClusterManager::Tierce, ClusterManager::Pacemaker].map(TestSite::new);
     run_on_tierce_and_pacemaker(|n| sites[n].wait_for_settled_state());
-    let mut failed = Vec::new();
-    let list = read_to_string(format!("{FIXTURE_DIR}/commands.txt")).unwrap();
-    for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (marks, rest) = line.split_once(' ').unwrap();
-        let (command, text) = rest.split_once(" => ").unwrap_or((rest, ""));
-        if all || marks.contains('*') {
-            let mismatches =
-                run_and_find_mismatches(&sites, marks.trim_end_matches(['*', '+']), command, text);
-            if mismatches.is_empty() {
-                eprintln!("ok {line}");
-            } else {
-                eprintln!("WRONG {line}\n{}", mismatches.join("\n"));
-                failed.push(command);
-            }
-        }
+    let runs_all = !selection.is_empty();
+    let (mut failed, states) = match selection.as_str() {
+        "" => (run_command_list(&sites, "commands.txt", runs_all), vec!["failed"]),
+        "all" => (run_command_list(&sites, "commands.txt", runs_all), Vec::new()),
+        "states" => (Vec::new(), STATES.to_vec()),
+        list => (Vec::new(), list.split(',').collect()),
+    };
+    for state in states {
+        let run_on_both = |step: &str| {
+            run_on_tierce_and_pacemaker(|n| sites[n].run_shell_checked(&format!("{step}_{state}")))
+        };
+        run_on_both("enter");
+        let differing = run_command_list(&sites, "everyday.txt", runs_all);
+        eprintln!("state {state}: {} commands differ", differing.len());
+        failed.extend(differing.iter().map(|command| format!("{state}: {command}")));
+        run_on_both("leave");
     }
+    failed.retain(|command| command != INTENDED_DIFFERENCE);
     assert!(failed.is_empty(), "{failed:#?}");
     sites[0].run_shell_checked("remove_compat");
 }

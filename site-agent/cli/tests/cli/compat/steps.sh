@@ -1,5 +1,10 @@
 # shellcheck shell=bash disable=SC2154
-# Functions for commands.txt. They run on the first node. The test sets HERE, BUILT and n1 to n3.
+# Functions for commands.txt and everyday.txt. They run on the first node. The test sets HERE,
+# BUILT and n1 to n3.
+
+# The names that everyday.txt uses in the current state.
+# shellcheck disable=SC1091
+[ ! -e names ] || . ./names
 
 # Nothing that is installed or logged on this node reaches the host.
 private_files() {
@@ -26,7 +31,7 @@ remove_compat() {
 online() {
 	mkdir -p /var/log/crmsh
 	until [ "$(crm_mon --output-as xml | grep -c '<node .* online="true"')" = "$1" ]; do
-		sleep 0.3
+		sleep 0.5
 	done
 }
 
@@ -44,9 +49,13 @@ begin_tierce() {
 
 settled_status() {
 	crm_resource --wait --timeout 120 >/dev/null
-	crm_mon --output-as xml --include all | xmllint --xpath '//ticket[@id="web"]/@status |
-		//resources//resource[@id="web"]/node/@name | //resource_history[@id="web"]/@fail-count |
-		//nodes/node/@online | //nodes/node/@standby' -
+	crm_mon --output-as xml --include all >status.xml
+	xmllint --xpath '//ticket[@id="web"]/@status | //resource_history[@id="web"]/@fail-count |
+		//nodes/node/@online | //nodes/node/@standby' status.xml
+	# Constraints decide the places of these resources. The order of a clone's instances is free.
+	awk -F '"' '/<resource / { id = $2; role = $6 } /<\/resources>/ { id = "" }
+		/<node name/ && id ~ /^(web|first|second|follower|copy)$/ { print id, role, $2 }
+	' status.xml | sort
 }
 
 # The nodes have no systemd. This answers crmsh's question whether a daemon runs.
@@ -64,7 +73,7 @@ without_systemd() {
 # The next three need web on this node.
 fail_web() {
 	rm /run/Dummy-web.state
-	until crm_failcount -G -r web -N "$n1" | grep value=1; do sleep 0.3; done
+	until crm_failcount -G -r web -N "$n1" | grep value=1; do sleep 0.5; done
 }
 
 restarts() {
@@ -78,7 +87,7 @@ probes() {
 	local last="//node_state[@id='1']//lrm_resource[@id='web']/*[@interval='0'][@rc-code='0']"
 	cibadmin -Q --xpath "${last}[@operation='start']"
 	"$@"
-	while cibadmin -Q --xpath "${last}[@operation='start']"; do sleep 0.3; done
+	while cibadmin -Q --xpath "${last}[@operation='start']"; do sleep 0.5; done
 	crm_resource --wait
 	cibadmin -Q --xpath "${last}[@operation='monitor']"
 }
@@ -133,7 +142,6 @@ with_pcs() {
 		constraint colocation add shop with copy-clone 10
 		constraint order set copy-clone shop
 		constraint ticket add web shop loss-policy=stop
-		acl role create reader read xpath /cib
 		alert create id=log path=/bin/true
 	END
 }
@@ -166,3 +174,141 @@ push_forged_file() {
 	crm_attribute --name cluster-delay --delete
 	[ "$(cibadmin --query | grep -c forged)" = 0 ]
 }
+
+# The next three call Tierce's own commands, as a resource agent does.
+dampened_attribute() {
+	local written="crm_attribute --lifetime reboot --name gateway --query --quiet"
+	attrd_updater -n gateway -B 1 -d 1h
+	attrd_updater -n gateway -v 0 -d 1h
+	[ "$($written)" = 1 ]
+	attrd_updater -n gateway -v 1 -d 1h
+	attrd_updater -n gateway -v 2 -d 1s
+	until [ "$($written)" = 2 ]; do sleep 0.5; done
+}
+
+cluster_monitor() {
+	local agent=/usr/lib/ocf/resource.d/$1/ClusterMon
+	export OCF_ROOT=/usr/lib/ocf HA_SBIN_DIR=$PWD/0.disk/commands OCF_RESOURCE_INSTANCE=page
+	export OCF_RESKEY_pidfile=$PWD/page.pid OCF_RESKEY_htmlfile=$PWD/page.html
+	export OCF_RESKEY_update=1000 OCF_RESKEY_user=
+	"$agent" start
+	rm page.html
+	until grep -s "web.*Started" page.html; do sleep 0.5; done
+	"$agent" monitor
+	"$agent" stop
+}
+
+# The resource is gone at once, but its monitor notices that only after the delay.
+delayed_monitor() {
+	local started=$SECONDS
+	cibadmin --modify --allow-create --scope configuration --xml-text "<configuration><resources>
+		<primitive id='late' class='ocf' provider='pacemaker' type='Dummy'><operations>
+		<op id='late-m' name='monitor' interval='100ms' start-delay='5s'/></operations></primitive>
+		</resources><constraints><rsc_location id='late-l' rsc='late' node='$n1' score='INFINITY'/>
+		</constraints></configuration>"
+	until rm /run/Dummy-late.state; do sleep 0.1; done
+	until cibadmin -Q | grep fail-count-late; do sleep 0.5; done
+	[ $((SECONDS - started)) -ge 5 ]
+	remove_by_id late late-l
+}
+
+# The states in which everyday.txt runs.
+use_names() { echo "rsc=$1 part=$2 promoted=${3:-}" >names; }
+
+remove_by_id() {
+	local ids
+	ids=$(printf '@id="%s" or ' "$@")
+	TIERCE_FORCE=1 cibadmin --delete-all --force --xpath "//configuration//*[${ids% or }]"
+	crm_resource --wait
+}
+
+load() {
+	crm --force configure load update -
+	crm_resource --wait
+}
+
+enter_healthy() { use_names web web; }
+leave_healthy() { :; }
+
+# A monitor of web has failed. Another resource cannot start here, gives a reason that is not ASCII,
+# and has no agent on the other nodes.
+enter_failed() {
+	use_names web web
+	crm_resource --resource web --move --node "$n1" || true
+	crm_resource --wait
+	crm_resource --resource web --clear
+	fail_web
+	mkdir -p /usr/lib/ocf/resource.d/test
+	cat >/usr/lib/ocf/resource.d/test/Broken <<-'END'
+		#!/bin/sh
+		case $1 in
+		meta-data) echo '<resource-agent name="Broken"><parameters/><actions/></resource-agent>' ;;
+		start) printf 'ocf-exit-reason:Ger\303\244t\t"<1>" fehlt\n' >&2 && exit 1 ;;
+		monitor) exit 7 ;;
+		esac
+	END
+	chmod +x /usr/lib/ocf/resource.d/test/Broken
+	cibadmin --create --scope resources \
+		--xml-text '<primitive id="broken" class="ocf" provider="test" type="Broken"/>'
+	until crm_mon -1 | grep "broken start on .* returned 'error'"; do sleep 0.5; done
+	crm_resource --wait
+}
+
+leave_failed() {
+	remove_by_id broken
+	crm_resource --cleanup
+}
+
+enter_groups() {
+	use_names shop first
+	load <<-END
+		primitive first ocf:pacemaker:Dummy op monitor interval=30s
+		primitive second ocf:pacemaker:Dummy
+		primitive follower ocf:pacemaker:Dummy
+		group shop first second
+		order follower-after Mandatory: shop follower
+		colocation follower-with inf: follower shop
+		location shop-1 shop 20: $n1
+		location shop-2 shop 10: $n2
+	END
+}
+
+leave_groups() { remove_by_id shop follower follower-after follower-with shop-1 shop-2; }
+
+enter_clones() {
+	use_names copies copy --promoted
+	load <<-END
+		primitive copy ocf:pacemaker:Stateful
+		primitive follower ocf:pacemaker:Dummy
+		clone copies copy meta promotable=true
+		order follower-after Mandatory: copies:promote follower:start
+		colocation follower-with inf: follower copies:Master
+		location copies-1 copies rule \$role=Master 2000: #uname eq $n1
+		location copies-2 copies rule \$role=Master 1000: #uname eq $n2
+	END
+}
+
+leave_clones() { remove_by_id copies follower follower-after follower-with copies-1 copies-2; }
+
+enter_maintenance() {
+	use_names web web
+	pcs property set maintenance-mode=true
+}
+
+# The stop that maintenance has held back must not keep it from ending.
+leave_maintenance() {
+	pcs resource disable web
+	pcs property set maintenance-mode=false
+	pcs resource enable web
+	crm_resource --wait
+}
+
+enter_fenced() {
+	use_names web web
+	pcs property set stonith-action=off
+	crm --force node fence "$n3"
+	online 2
+	crm_resource --wait
+}
+
+leave_fenced() { :; }

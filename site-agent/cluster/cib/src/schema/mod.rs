@@ -481,5 +481,32 @@ impl<'a> Validator<'a> {
     }
 }
 
+/// Returns each `element` and `element@attribute` that some version of the schema allows.
+#[cfg(test)]
+pub(crate) fn element_and_attribute_names() -> std::collections::BTreeSet<String> {
+    let mut names = std::collections::BTreeSet::new();
+    for version in (3000..=3010).chain([4000]) {
+        let Grammar { arena, rule_patterns, root_rule } = grammar::parse_grammar(version);
+        let (mut pending, mut visited) = (vec![("cib", root_rule)], Vec::new());
+        while let Some((element, rule)) = pending.pop() {
+            if visited.contains(&(element, rule)) {
+                continue;
+            }
+            visited.push((element, rule));
+            names.insert(element.to_owned());
+            for leaf in arena.leaf_patterns(rule_patterns[rule as usize]) {
+                match leaf {
+                    Pattern::Attr { name, .. } => {
+                        names.insert(format!("{element}@{}", arena.resolve_name(name)));
+                    }
+                    Pattern::Child { name, rule } => pending.push((arena.resolve_name(name), rule)),
+                    _ => {}
+                }
+            }
+        }
+    }
+    names
+}
+
 #[cfg(test)]
 mod tests;

@@ -258,9 +258,11 @@ fn attribute_set_precedence_matches_crm_simulate() {
                 for pair in 0..random.index(4) {
                     let name = random.pick(&["a", "b", "c"]);
                     let value = random.pick(&["1", "2", "#default", "x y", ""]);
+                    let suffix =
+                        if value.starts_with('#') { String::new() } else { set.to_string() };
                     let _ = write!(
                         resources,
-                        "<nvpair id='{id}-{pair}' name='{name}' value='{value}{set}'/>"
+                        "<nvpair id='{id}-{pair}' name='{name}' value='{value}{suffix}'/>"
                     );
                 }
                 resources += "</instance_attributes>";

@@ -140,6 +140,10 @@ impl Node {
                 self.replica.reconcile_nodes(&node_list, ring);
                 self.pending_effects.push_back(Effect::PersistCib);
             }
+            Message::NameCluster(name) => {
+                self.replica.set_missing_cluster_name(&name, ring);
+                self.pending_effects.push_back(Effect::PersistCib);
+            }
             Message::WithheldFencings(withheld) => self.fencing_policy.withheld_fencings = withheld,
             Message::ReleaseFinished { ticket, result } => {
                 self.finish_ticket_release(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_cib::time::Moment;
-use tierce_cib::values::is_true;
+use tierce_cib::values::{is_true, parse_duration_ms};
 use tierce_cib::xml::{Document, Element};
 use tierce_controller as controller;
 use tierce_controller::{Limits, TransitionPlan};
@@ -18,11 +18,12 @@ use tierce_scheduler::{JobKind, schedule};
 const TERMINATE_ATTRIBUTE: &str = "terminate";
 
 use super::Node;
+use crate::cluster_name;
 use crate::fencing_policy::{
     FencingContext, WithheldFencing, WithholdReason, select_fencings_to_withhold,
 };
 use crate::io::{ChangeError, ClockReading, Effect};
-use crate::limits::{BOOT_GRACE_PERIOD, CLUSTER_RECHECK_INTERVAL};
+use crate::limits::{BOOT_GRACE_PERIOD, CLUSTER_RECHECK_INTERVAL, MIN_CLUSTER_RECHECK_INTERVAL};
 use crate::message::Message;
 use crate::node_list::{
     NodeList, cluster_node_states, configured_nodes, matches_node_list, was_seen_since_site_start,
@@ -80,6 +81,10 @@ fn run_scheduler(
     let plan = schedule(&mut doc, now)?;
     let recheck_after = plan.recheck_at().map(|at| at.saturating_sub(now.epoch_seconds()));
     let recheck_after = recheck_after.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs);
+    let interval = plan.cluster_option("cluster-recheck-interval").and_then(parse_duration_ms);
+    let interval = interval.filter(|ms| *ms > 0).map_or(CLUSTER_RECHECK_INTERVAL, |ms| {
+        Duration::from_millis(ms).clamp(MIN_CLUSTER_RECHECK_INTERVAL, CLUSTER_RECHECK_INTERVAL)
+    });
     let jobs = plan.jobs();
     let cuts_power = |work: &JobKind| matches!(work, JobKind::Fence { action } if action != "on");
     let fenced = jobs.iter().filter(|job| cuts_power(&job.kind)).filter_map(|job| job.node.clone());
@@ -96,9 +101,7 @@ fn run_scheduler(
         jobs,
         ticket_releases: lost_tickets.iter().map(|t| (t.clone(), plan.release_plan(t))).collect(),
         limits: Limits::from_plan(&plan),
-        replan_after: Some(
-            recheck_after.unwrap_or(CLUSTER_RECHECK_INTERVAL).min(CLUSTER_RECHECK_INTERVAL),
-        ),
+        replan_after: Some(recheck_after.unwrap_or(interval).min(interval)),
         nodes_exempt_from_fencing: BTreeSet::new(),
         resource_families: plan.resource_families(),
     };
@@ -146,6 +149,16 @@ impl Node {
                 self.lost_tickets_of_requested_plan = Some(lost_tickets);
                 let tag =
                     self.submit_to_ring(&Message::ReconcileNodes(node_list), Guarantee::Agreed);
+                self.message_tags_blocking_plan.insert(tag);
+                return;
+            }
+            if let Some(name) = &self.default_cluster_name
+                && cluster_name::is_missing(self.replica.cib())
+            {
+                // Rules may choose parameters by the name, so the plan waits for it.
+                let message = Message::NameCluster(name.clone());
+                self.lost_tickets_of_requested_plan = Some(lost_tickets);
+                let tag = self.submit_to_ring(&message, Guarantee::Agreed);
                 self.message_tags_blocking_plan.insert(tag);
                 return;
             }

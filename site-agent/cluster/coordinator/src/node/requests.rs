@@ -10,7 +10,8 @@ use tierce_scheduler::history::StatusChange;
 use super::Node;
 use super::agent::UnconfirmedResult;
 use crate::compare::{
-    Consequence, consequences_blocking_patch, predict_consequences, with_replaced_configuration,
+    Consequence, consequences_blocking_patch, find_newly_unsupported, predict_consequences,
+    with_replaced_configuration,
 };
 use crate::io::{ChangeError, ClockReading};
 use crate::message::Message;
@@ -110,7 +111,9 @@ impl Node {
         let version = Version::from_element(live.root())
             .map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         let epochs = (version.admin_epoch, version.epoch);
-        if !push.force && push.epochs_at_consequence_check != Some(epochs) {
+        if push.force {
+            reject_blocking_consequences(find_newly_unsupported(live, &push.new_cib).collect())?;
+        } else if push.epochs_at_consequence_check != Some(epochs) {
             reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
         }
         let mut new = with_replaced_configuration(live, &push.new_cib, &self.effective_node_list());

@@ -256,3 +256,111 @@ fn invalid_duration_is_refused_only_when_newly_introduced() {
         assert_eq!(site.responses_by_request_id[&number].is_ok(), is_accepted, "{to}");
     }
 }
+
+/// Pushes an edit of the site's configuration, and returns the refusal, if any.
+fn push_edit(
+    site: &mut SimSite,
+    force: bool,
+    edit: impl FnOnce(String) -> String,
+) -> Option<String> {
+    let cib = Box::new(edited_config(&site.cib_text(0), edit));
+    site.send_node_input(0, Input::Push { request_id: 9, cib, force });
+    site.run_until_settled(20_000);
+    site.responses_by_request_id.remove(&9).unwrap().err().map(|error| error.to_string())
+}
+
+fn add_option(text: &str, name: &str, value: &str) -> String {
+    let pair = format!(r#"<nvpair id="{name}" name="{name}" value="{value}"/><nvpair id="o1" "#);
+    text.replace(r#"<nvpair id="o1" "#, &pair)
+}
+
+#[test]
+fn remote_node_is_refused_as_push_forced_push_and_patch() {
+    let mut site = site_with_granted_ticket();
+    let add_remote = |text: String| {
+        let remote = r#"<primitive id="far" class="ocf" provider="pacemaker" type="remote"/>"#;
+        text.replace("</resources>", &format!("{remote}</resources>"))
+    };
+    let patchset = patch_editing_config(&site.cib_text(0), add_remote);
+    site.send_node_input(0, Input::Patch { request_id: 1, patchset });
+    let errors = [false, true].map(|force| push_edit(&mut site, force, add_remote).unwrap());
+    let patch_error = site.responses_by_request_id[&1].clone().unwrap_err().to_string();
+    for error in errors.into_iter().chain([patch_error]) {
+        assert!(error.contains("ocf:pacemaker:remote") && error.contains("beside it"), "{error}");
+    }
+    assert!(!site.cib_text(0).contains("far"));
+}
+
+#[test]
+fn site_that_has_a_refused_option_runs_and_accepts_other_changes_and_the_repair() {
+    let mut site = SimSite::with_cib(3, &add_option(&cib_xml(3, 1), "enable-acl", "true"));
+    site.run_until_settled(20_000);
+    assert_eq!(push_edit(&mut site, false, |text| add_option(&text, "dc-deadtime", "5s")), None);
+    let repair = |text: String| text.replace(r#"acl" value="true""#, r#"acl" value="false""#);
+    assert_eq!(push_edit(&mut site, false, repair), None);
+    assert!(site.resource_host("r1").is_some() && !site.cib_text(0).contains(r#"acl" value="t"#));
+}
+
+fn disable_r1(text: &str) -> String {
+    let start = r#"<primitive id="r1" class="ocf" provider="pacemaker" type="Dummy""#;
+    let pair = r#"<nvpair id="role" name="target-role" value="Stopped"/>"#;
+    let disabled =
+        format!(r#"{start}><meta_attributes id="m">{pair}</meta_attributes></primitive>"#);
+    text.replace(&format!("{start}/>"), &disabled)
+}
+
+/// All three resources run. `r2` is ordered after `r1`, and `r3` is colocated with `r2`.
+fn site_with_dependent_resources() -> SimSite {
+    let constraints = r#"<constraints><rsc_order id="after" first="r1" then="r2"/>
+        <rsc_colocation id="with" rsc="r3" with-rsc="r2" score="INFINITY"/></constraints>"#;
+    let mut site = SimSite::with_cib(3, &cib_xml(3, 3).replace("<constraints/>", constraints));
+    site.run_until_settled(20_000);
+    assert!(site.resource_host("r3").is_some());
+    site
+}
+
+#[test]
+fn disabling_a_resource_may_stop_its_dependents_without_force() {
+    let mut site = site_with_dependent_resources();
+    assert_eq!(push_edit(&mut site, false, |text| disable_r1(&text)), None);
+    assert_eq!(site.resource_host("r2"), None);
+}
+
+#[test]
+fn maintenance_can_end_although_it_has_held_stops_back() {
+    let mut site = site_with_dependent_resources();
+    let begin = |text: String| add_option(&text, "maintenance-mode", "true");
+    assert_eq!(push_edit(&mut site, false, begin), None);
+    assert_eq!(push_edit(&mut site, false, |text| disable_r1(&text)), None);
+    assert!(site.resource_host("r2").is_some());
+    let end = |text: String| text.replace(r#"mode" value="true""#, r#"mode" value="false""#);
+    assert_eq!(push_edit(&mut site, false, end), None);
+    assert_eq!(site.resource_host("r2"), None);
+}
+
+#[test]
+fn rules_see_the_sites_name_and_another_sites_file_does_not_replace_it() {
+    let rule = r##"<constraints><rsc_location id="l" rsc="r1"><rule id="r" score="-INFINITY">
+        <expression id="e" attribute="#cluster-name" operation="ne" value="paris"/>
+        <expression id="f" attribute="#site-name" operation="ne" value="paris"/></rule>
+        </rsc_location></constraints>"##;
+    let rule = rule.replace("<rule ", r#"<rule boolean-op="or" "#);
+    let stored = cib_xml(3, 1).replace("<constraints/>", &rule);
+    let mut site = SimSite::with_cib(3, &stored);
+    site.run_until_settled(20_000);
+    assert!(site.resource_host("r1").is_some(), "{:#?}", site.log);
+    assert_eq!(
+        push_edit(&mut site, false, |_| stored.split_once("<status").unwrap().0.into()),
+        None
+    );
+
+    let name = r#"name="cluster-name" value="paris""#;
+    let rename = |text: String| text.replace(name, &name.replace("paris", "rome"));
+    let error = push_edit(&mut site, false, rename).unwrap();
+    assert!(error.contains("from paris to rome"), "{error}");
+    let foreign = |text: String| rename(text).replace(r#"uname="n"#, r#"uname="x"#);
+    assert_eq!(push_edit(&mut site, true, foreign), None);
+    assert!(site.cib_text(0).contains(name) && site.resource_host("r1").is_some());
+    assert_eq!(push_edit(&mut site, true, rename), None);
+    assert_eq!(site.resource_host("r1"), None);
+}

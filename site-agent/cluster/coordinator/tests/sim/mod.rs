@@ -738,9 +738,11 @@ fn node_startup_state(
     ring_timing: Timing,
 ) -> NodeStartupState {
     let nodes = (0..count).map(|i| (node_id(i).0, node_name(i))).collect();
+    let cluster_name = cib.contains("#cluster-name").then(|| "paris".to_owned());
     let cib = Document::parse(cib.to_owned()).unwrap();
     NodeStartupState {
         cib,
+        cluster_name,
         journal,
         node_list: nodes,
         ring_timing,

@@ -1,16 +1,20 @@
 //! `crm_attribute`, `crm_master`, `attrd_updater`: node attributes and cluster options.
 
-use clap::{ArgGroup, Parser};
+use clap::{ArgAction, ArgGroup, Parser};
 use tierce_cib::values::{add_scores, format_score, parse_score};
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Diagnosis, remedy};
+use tierce_scheduler::dampening::dampened_values;
 use tierce_scheduler::history::StatusChange;
 
 use super::nvpairs::{NvPairSets, get_or_create_config_section};
-use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
+use super::{
+    CommandContext, CommandError, CommandOutput, join_lines, parse_args, parse_duration_option,
+};
 
 /// Reads and changes cluster options and node attributes.
 #[derive(Debug, Parser)]
+#[command(args_override_self = true)]
 #[command(group = ArgGroup::new("what").args(["query", "update", "delete"]))]
 struct CrmAttributeArgs {
     /// The attribute's name. A query without a name shows all attributes.
@@ -211,22 +215,49 @@ fn query_or_edit_transient_attribute(
     if let AttributeAction::Query { default, quiet } = action {
         return format_query_result("status", name.as_deref(), &pairs, default, quiet);
     }
-    find_configured_node(&context.cib, node)?;
     let name = require_attribute_name(name)?;
     let current = pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
     let value = match action {
         AttributeAction::Update(value) => Some(expand_increment(&name, &value, current)),
         _ => None,
     };
-    if value.as_deref() == current {
-        return Ok(CommandOutput::default()); // Avoids a needless scheduler run.
-    }
+    change_transient_attribute(&context.cib, node, name, value, 0)
+}
+
+/// A node's value of a transient attribute. `None` means that the attribute is not set.
+struct TransientValue<'a> {
+    /// The value that plans see.
+    written: Option<&'a str>,
+    /// The value that was given last. It differs from `written` while it waits for its delay.
+    latest: Option<&'a str>,
+}
+
+fn read_transient_value<'a>(doc: &'a Document, node: &str, name: &str) -> TransientValue<'a> {
+    let mut pairs = transient_attributes(doc, node).into_iter();
+    let written = pairs.find(|(key, _)| *key == name).map(|(_, value)| value);
+    let waiting = dampened_values(doc).find(|entry| entry.node == node && entry.name == name);
+    TransientValue { written, latest: waiting.map_or(written, |entry| entry.value) }
+}
+
+/// A `value` of `None` deletes the attribute. A call that changes nothing submits nothing.
+fn change_transient_attribute(
+    doc: &Document,
+    node: &str,
+    name: String,
+    value: Option<String>,
+    delay_ms: u64,
+) -> Result<CommandOutput, CommandError> {
+    find_configured_node(doc, node)?;
+    let TransientValue { written, latest } = read_transient_value(doc, node, &name);
     let node = node.to_owned();
-    Ok(CommandOutput::from_status_changes(vec![StatusChange::TransientAttribute {
-        node,
-        name,
-        value,
-    }]))
+    // A return to the written value needs no delay: it only cancels the value that waits.
+    let is_immediate = delay_ms == 0 || value.as_deref() == written;
+    let change = match () {
+        () if value.as_deref() == latest && (latest == written || !is_immediate) => None,
+        () if is_immediate => Some(StatusChange::TransientAttribute { node, name, value }),
+        () => Some(StatusChange::DampenedAttribute { node, name, value, delay_ms }),
+    };
+    Ok(CommandOutput::from_status_changes(change.into_iter().collect()))
 }
 
 /// `crm_attribute --promotion`, under its older name.
@@ -259,15 +290,15 @@ struct AttrdUpdaterArgs {
     /// Set the attribute to this value.
     #[arg(short = 'U', long, short_alias = 'v', allow_hyphen_values = true)]
     update: Option<String>,
-    /// Same as --update, because the delay is ignored.
+    /// Like --update, but without waiting for --delay.
     #[arg(short = 'B', long, allow_hyphen_values = true)]
     update_both: Option<String>,
     /// Delete the attribute.
     #[arg(short = 'D', long)]
     delete: bool,
-    /// Ignored: an update that changes nothing causes no write.
-    #[arg(short, long)]
-    delay: Option<String>,
+    /// Wait this long for further changes, then write the latest values of all nodes together.
+    #[arg(short, long = "delay", default_value = "0", value_parser = parse_duration_option)]
+    delay_ms: u64,
     /// Ignored: each node has only one attribute set.
     #[arg(short, long, short_alias = 'S')]
     set: Option<String>,
@@ -280,6 +311,9 @@ struct AttrdUpdaterArgs {
     /// Suppress informational output.
     #[arg(short, long)]
     quiet: bool,
+    /// Ignored: the command has no debug output.
+    #[arg(short = 'V', long, action = ArgAction::Count)]
+    verbose: u8,
 }
 
 pub(super) fn attrd_updater(
@@ -288,30 +322,23 @@ pub(super) fn attrd_updater(
 ) -> Result<CommandOutput, CommandError> {
     let args: AttrdUpdaterArgs = parse_args("attrd_updater", argv)?;
     let node = args.node.unwrap_or_else(|| context.node_state.node.clone());
+    let delay_ms = if args.update_both.is_some() { 0 } else { args.delay_ms };
     if let Some(value) = args.update.or(args.update_both) {
         if value == "value++" || value.starts_with("value+=") {
             let reason = Diagnosis::nothing_changed("increments are not supported");
             return Err(CommandError::Failed(reason.with_remedy(remedy!("give the new value"))));
         }
-        return query_or_edit_transient_attribute(
-            context,
-            &node,
-            Some(args.name),
-            AttributeAction::Update(value),
-        );
+        let current = read_transient_value(&context.cib, &node, &args.name).latest;
+        let value = Some(expand_increment(&args.name, &value, current));
+        return change_transient_attribute(&context.cib, &node, args.name, value, delay_ms);
     }
     if args.delete {
-        return query_or_edit_transient_attribute(
-            context,
-            &node,
-            Some(args.name),
-            AttributeAction::Delete,
-        );
+        return change_transient_attribute(&context.cib, &node, args.name, None, delay_ms);
     }
     let nodes = if args.all { context.node_state.members.clone() } else { vec![node] };
     let value = |node: &String| {
-        let pairs = transient_attributes(&context.cib, node);
-        let (name, value) = pairs.into_iter().find(|(name, _)| *name == args.name)?;
+        let name = &args.name;
+        let value = read_transient_value(&context.cib, node, name).latest?;
         Some(format!("name=\"{name}\" host=\"{node}\" value=\"{value}\""))
     };
     let text = join_lines(nodes.iter().filter_map(value));

@@ -12,6 +12,8 @@ use super::resource::{find_resource, self_and_descendants};
 use super::{CommandError, CommandOutput, run_and_submit_changes};
 use crate::findings::is_confirmed_down;
 
+const BAN_ID_PREFIX: &str = "cli-ban-";
+
 #[derive(Clone, Copy, Debug)]
 pub enum MaintenanceScope<'a> {
     Cluster,
@@ -26,7 +28,7 @@ pub enum CibEdit<'a> {
     /// `true` starts maintenance, and `false` ends it.
     SetMaintenance(MaintenanceScope<'a>, bool),
     /// Makes the resource (first field) prefer the node (second field). `None` removes the
-    /// preference.
+    /// preference, and the bans that `crm_resource --ban` has made.
     PreferNode(&'a str, Option<&'a str>),
     /// Makes the resource (first field) depend on the ticket (second field). `None` declares that
     /// the resource needs no ticket.
@@ -100,11 +102,14 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
             }
         }
         CibEdit::PreferNode(id, target) => {
+            if target.is_none() {
+                remove_bans(doc, id)?;
+            }
             let rsc = top_level_resource(doc, id)?;
             let mut extra_attrs = vec![("score", "INFINITY")];
             if is_promotable(rsc) {
                 extra_attrs.push(("role", "Promoted"));
-            } else if rsc.name() == "clone" {
+            } else if rsc.name() == "clone" && target.is_some() {
                 let reason = Diagnosis::new(format!("{id} is a clone and has no single node"))
                     .with_remedy(remedy!("use {}", Verb::NodesStandby));
                 return Err(CommandError::Forbidden(reason));
@@ -148,6 +153,34 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
         }
         CibEdit::RemoveNode(name) => remove_node(doc, name)?,
     }
+    Ok(())
+}
+
+/// Adds the constraint that Pacemaker's `crm_resource --ban` adds. Returns false if it exists.
+pub(super) fn ban_from_node(
+    doc: &mut Document,
+    rsc: &str,
+    node: &str,
+) -> Result<bool, CommandError> {
+    find_resource(doc, rsc)?;
+    find_configured_node(doc, node)?;
+    let id = sanitize_xml_id(&format!("{BAN_ID_PREFIX}{rsc}-on-{node}"));
+    let is_new = configuration_elements(doc).all(|e| e.id() != Some(&id));
+    if is_new {
+        let attrs = [("role", "Started"), ("node", node), ("score", "-INFINITY")];
+        add_constraint(doc, "rsc_location", &id, rsc, &attrs);
+    }
+    Ok(is_new)
+}
+
+/// Removes the bans of the resource, its group or clone, and their other members.
+fn remove_bans(doc: &mut Document, id: &str) -> Result<(), CommandError> {
+    let related = self_and_descendants(top_level_resource(doc, id)?).filter_map(Element::id);
+    let related: Vec<String> = related.map(str::to_owned).collect();
+    remove_matching_config_elements(doc, |e| {
+        e.id().is_some_and(|id| id.starts_with(BAN_ID_PREFIX))
+            && related.iter().any(|id| e.attr("rsc") == Some(id))
+    });
     Ok(())
 }
 
@@ -227,7 +260,10 @@ fn find_configured_node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>
 
 /// Returns the outermost group, clone or bundle that contains the resource `id`, or the resource
 /// itself if nothing contains it.
-fn top_level_resource<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
+pub(super) fn top_level_resource<'a>(
+    doc: &'a Document,
+    id: &str,
+) -> Result<Element<'a>, CommandError> {
     let mut rsc = find_resource(doc, id)?;
     while let Some(parent) = rsc.parent().filter(|parent| parent.name() != "resources") {
         rsc = parent;
@@ -288,6 +324,16 @@ mod tests {
                 .unwrap(),
             xml_attribute_values_after_edits(&[]).unwrap()
         );
+    }
+
+    #[test]
+    fn clearing_a_move_lifts_the_bans_of_members() {
+        let mut doc = Document::parse(SAMPLE_CIB).unwrap();
+        assert!(ban_from_node(&mut doc, "db", "n1").unwrap());
+        assert!(ban_from_node(&mut doc, "web", "n1").unwrap());
+        assert!(!ban_from_node(&mut doc, "db", "n1").unwrap());
+        apply_edit(&mut doc, CibEdit::PreferNode("copies", None)).unwrap();
+        assert!(!doc.to_xml().contains("cli-ban-db") && doc.to_xml().contains("cli-ban-web"));
     }
 
     #[test]

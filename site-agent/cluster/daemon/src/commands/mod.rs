@@ -14,7 +14,8 @@
 //! | `attribute` | `crm_attribute`, `crm_master`, `attrd_updater` |
 //! | `resource` | `crm_resource` |
 //! | `ticket` | `crm_ticket` |
-//! | `query` | `crm_mon`, `crm_node`, `cibadmin`, `pacemakerd --version` |
+//! | `query` | `crm_mon`, `crm_node`, `crm_simulate`, `cibadmin`, `pacemakerd --version` |
+//! | `status_file` | `crm_mon --daemonize`, for the agent `ClusterMon` |
 //! | `edit` | the changes that `tierce cluster` makes |
 //! | `nvpairs` | shared access to `nvpair` sets |
 
@@ -23,6 +24,7 @@ mod edit;
 mod nvpairs;
 mod query;
 mod resource;
+mod status_file;
 mod ticket;
 
 use std::path::{Path, PathBuf};
@@ -56,7 +58,7 @@ pub struct PacemakerCommand {
     run: fn(&CommandContext, Vec<String>) -> Result<CommandOutput, CommandError>,
 }
 
-const PACEMAKER_COMMANDS: [PacemakerCommand; 9] = [
+const PACEMAKER_COMMANDS: [PacemakerCommand; 10] = [
     PacemakerCommand { name: "crm_attribute", run: attribute::crm_attribute },
     PacemakerCommand { name: "crm_master", run: attribute::crm_master },
     PacemakerCommand { name: "attrd_updater", run: attribute::attrd_updater },
@@ -64,6 +66,7 @@ const PACEMAKER_COMMANDS: [PacemakerCommand; 9] = [
     PacemakerCommand { name: "crm_ticket", run: ticket::crm_ticket },
     PacemakerCommand { name: "crm_mon", run: query::crm_mon },
     PacemakerCommand { name: "crm_node", run: query::crm_node },
+    PacemakerCommand { name: "crm_simulate", run: query::crm_simulate },
     PacemakerCommand { name: "cibadmin", run: query::cibadmin },
     PacemakerCommand { name: "pacemakerd", run: query::pacemakerd },
 ];
@@ -176,6 +179,11 @@ impl CommandError {
     }
 }
 
+/// Parses an option's value to milliseconds. A number without a unit means seconds.
+fn parse_duration_option(text: &str) -> Result<u64, &'static str> {
+    tierce_cib::values::parse_duration_ms(text).ok_or("write a duration, such as 30s")
+}
+
 fn parse_args<P: Parser>(name: &str, argv: Vec<String>) -> Result<P, CommandError> {
     Ok(P::try_parse_from(std::iter::once(name.to_owned()).chain(argv))?)
 }
@@ -201,7 +209,12 @@ pub fn run_as_main(command: PacemakerCommand, argv: impl Iterator<Item = String>
     let socket = std::env::var_os(CONTROL_SOCKET_ENV_VAR)
         .map_or_else(|| DEFAULT_CONTROL_SOCKET.into(), PathBuf::from);
     let argv: Vec<String> = argv.collect();
-    match run_command_against_node(command, &argv, &socket) {
+    let run = || run_command_against_node(command, &argv, &socket);
+    let result = match status_file::StatusFile::from_command_line(command.name, &argv) {
+        Some(file) => file.write(&argv, run).map(|()| String::new()),
+        None => run(),
+    };
+    match result {
         Ok(text) => {
             print!("{text}");
             ExitCode::SUCCESS

@@ -1,23 +1,29 @@
-//! `crm_mon`, `crm_node`, `cibadmin --query`: read-only views of the cluster.
+//! `crm_mon`, `crm_node`, `crm_simulate`, `cibadmin --query`: read-only views of the cluster.
 
-use clap::{ArgGroup, Parser, ValueEnum};
+use std::path::PathBuf;
+
+use clap::{ArgAction, ArgGroup, Parser, ValueEnum};
 use tierce_cib::xml::Element;
 use tierce_cib::xpath::{Query, QueryMatch};
 use tierce_remedy::Diagnose;
 use tierce_scheduler::simulate::{SimulationRequest, crm_mon_xml, simulate_document};
 
-use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
+use super::{
+    CommandContext, CommandError, CommandOutput, join_lines, parse_args, parse_duration_option,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum OutputFormat {
     Text,
     Xml,
+    Html,
 }
 
 /// Shows the current state of nodes and resources.
 #[derive(Debug, Parser)]
-struct CrmMonArgs {
-    /// Ignored: the status is always printed once.
+#[command(disable_help_flag = true, group = ArgGroup::new("file").args(["as_html", "output_to"]))]
+pub(super) struct CrmMonArgs {
+    /// Ignored: without --daemonize, the status is always printed once.
     #[arg(short = '1', long)]
     one_shot: bool,
     /// Ignored: stopped resources are always shown.
@@ -29,6 +35,24 @@ struct CrmMonArgs {
     /// The output format. XML is wrapped in a `pacemaker-result` element.
     #[arg(long, value_enum, default_value_t = OutputFormat::Text)]
     output_as: OutputFormat,
+    /// Write to this file instead of the standard output.
+    #[arg(long)]
+    pub(super) output_to: Option<PathBuf>,
+    /// Write HTML to this file.
+    #[arg(short = 'h', long)]
+    pub(super) as_html: Option<PathBuf>,
+    /// Keep the file up to date in the background.
+    #[arg(short, long, requires = "file")]
+    pub(super) daemonize: bool,
+    /// The time between two updates of the file.
+    #[arg(short, long = "interval", default_value = "5", value_parser = parse_duration_option)]
+    pub(super) interval_ms: u64,
+    /// Write the id of the background process to this file.
+    #[arg(short, long, requires = "daemonize")]
+    pub(super) pid_file: Option<PathBuf>,
+    /// Print this help.
+    #[arg(long, action = ArgAction::Help)]
+    help: Option<bool>,
 }
 
 pub(super) fn crm_mon(
@@ -43,10 +67,21 @@ pub(super) fn crm_mon(
         let root = doc.root().node_id();
         doc.set_attr(root, "dc-uuid", &coordinator.to_string());
     }
-    if !args.as_xml && args.output_as == OutputFormat::Text {
-        return Ok(CommandOutput::from_stdout(
-            simulate_document(doc, &SimulationRequest::default(), now).map_err(failed)?.stdout,
-        ));
+    if !args.as_xml && args.output_as != OutputFormat::Xml {
+        let text =
+            simulate_document(doc, &SimulationRequest::default(), now).map_err(failed)?.stdout;
+        if args.as_html.is_none() && args.output_as == OutputFormat::Text {
+            return Ok(CommandOutput::from_stdout(text));
+        }
+        let page = maud::html! {
+            (maud::DOCTYPE)
+            meta charset="utf-8";
+            meta http-equiv="refresh" content=(args.interval_ms.div_ceil(1000).max(1));
+            title { "Cluster status" }
+            p { "Last updated: " (now.to_utc().to_string()) }
+            pre { (text) }
+        };
+        return Ok(CommandOutput::from_stdout(page.into_string()));
     }
     let report = crm_mon_xml(doc, now).map_err(failed)?;
     if args.as_xml {
@@ -68,6 +103,28 @@ pub(super) fn crm_mon(
     Ok(CommandOutput::from_stdout(format!("<?xml version=\"1.0\"?>\n{}", wrapped.to_xml())))
 }
 
+/// Shows what the cluster is about to do. `tierce plan` can also simulate events.
+#[derive(Debug, Parser)]
+struct CrmSimulateArgs {
+    /// Use the running cluster. This is the only supported input.
+    #[arg(short = 'L', long, required = true)]
+    live_check: bool,
+    /// Show the placement scores.
+    #[arg(short, long)]
+    show_scores: bool,
+}
+
+pub(super) fn crm_simulate(
+    context: &CommandContext,
+    argv: Vec<String>,
+) -> Result<CommandOutput, CommandError> {
+    let CrmSimulateArgs { show_scores, .. } = parse_args("crm_simulate", argv)?;
+    let request =
+        SimulationRequest { show_transition: true, show_scores, ..SimulationRequest::default() };
+    let output = simulate_document(context.cib.clone(), &request, context.current_moment()?);
+    Ok(CommandOutput::from_stdout(output.map_err(|e| CommandError::Failed(e.diagnose()))?.stdout))
+}
+
 /// Shows node names, ids and membership.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true)
@@ -82,8 +139,8 @@ struct CrmNodeArgs {
     /// Print the local node's name.
     #[arg(short, long)]
     name: bool,
-    /// Print the members of the local partition.
-    #[arg(short, long)]
+    /// Print the members of the local partition. Of --list and --partition, the last one counts.
+    #[arg(short, long, overrides_with = "list")]
     partition: bool,
     /// Print 1 if the local partition has quorum, and 0 otherwise.
     #[arg(short, long)]

@@ -1,4 +1,4 @@
-//! `crm_resource`: locates resources, edits their parameters and clears their failures.
+//! `crm_resource`: locates and bans resources, edits their parameters and clears their failures.
 
 use std::path::Path;
 
@@ -10,14 +10,18 @@ use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::simulate::crm_mon_xml;
 use tierce_scheduler::{JobKind, Task};
 
+use super::edit::{ban_from_node, top_level_resource};
 use super::nvpairs::NvPairSets;
-use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
+use super::{
+    CommandContext, CommandError, CommandOutput, join_lines, parse_args, parse_duration_option,
+};
 
 /// Locates a resource, reads and changes its parameters, or clears its failures.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true)
     .args(["locate", "get_parameter", "set_parameter", "delete_parameter", "list_raw"])
-    .args(["cleanup", "refresh"]))]
+    .args(["cleanup", "refresh", "ban", "list_operations"]))]
+#[command(group = ArgGroup::new("per_node").args(["cleanup", "refresh", "ban", "list_operations"]))]
 #[command(group = ArgGroup::new("forget").args(["cleanup", "refresh"]))]
 struct CrmResourceArgs {
     /// The resource's id.
@@ -42,9 +46,21 @@ struct CrmResourceArgs {
     /// Like --cleanup, but also where nothing has failed.
     #[arg(short = 'R', long)]
     refresh: bool,
-    /// Has no effect: a cleanup never extends to the group or clone of the resource.
+    /// Do not extend a cleanup to the group or clone of the resource.
     #[arg(short, long, requires = "forget")]
     force: bool,
+    /// Clear only the failures of this operation (with --cleanup).
+    #[arg(short = 'n', long, requires = "forget", conflicts_with = "refresh")]
+    operation: Option<String>,
+    /// The interval of --operation. Default: 0.
+    #[arg(short = 'I', long, requires = "operation", value_parser = parse_duration_option)]
+    interval: Option<u64>,
+    /// Keep the resource away from --node, until `tierce cluster clear-move`.
+    #[arg(short = 'B', long, requires = "node")]
+    ban: bool,
+    /// List the recorded operations, and whether each is pending or complete.
+    #[arg(short = 'O', long, conflicts_with = "resource")]
+    list_operations: bool,
     /// Show the ids of all primitives.
     #[arg(short, long)]
     list_raw: bool,
@@ -57,8 +73,8 @@ struct CrmResourceArgs {
     /// Use a utilization attribute instead of a parameter.
     #[arg(short = 'z', long)]
     utilization: bool,
-    /// Only on this node (with --cleanup or --refresh).
-    #[arg(short = 'N', long, requires = "forget")]
+    /// Only on this node (with --cleanup, --refresh, --ban or --list-operations).
+    #[arg(short = 'N', long, requires = "per_node")]
     node: Option<String>,
     /// Print only the value.
     #[arg(short = 'Q', long)]
@@ -76,12 +92,22 @@ pub(super) fn crm_resource(
         return Ok(CommandOutput::from_stdout(join_lines(ids)));
     }
     if args.cleanup || args.refresh {
+        let resource = match args.resource.as_deref() {
+            Some(id) if !args.force => top_level_resource(&context.cib, id)?.id(),
+            id => id,
+        };
+        let operation = args.operation.map(|name| format!("{name}_{}", args.interval.unwrap_or(0)));
+        let (node, include_healthy) = (args.node.as_deref(), args.refresh);
         return build_cleanup_changes(
             context,
-            args.resource.as_deref(),
-            args.node.as_deref(),
-            args.refresh,
+            resource,
+            node,
+            operation.as_deref(),
+            include_healthy,
         );
+    }
+    if args.list_operations {
+        return Ok(list_operations(&context.cib, args.node.as_deref()));
     }
     let Some(id) = args.resource else {
         return Err(CommandError::Failed(Diagnosis::nothing_changed("--resource ID is required")));
@@ -90,6 +116,14 @@ pub(super) fn crm_resource(
         return format_resource_locations(context, &id, args.quiet);
     }
     let mut doc = context.cib.clone();
+    if let Some(node) = args.node.filter(|_| args.ban) {
+        let is_new = ban_from_node(&mut doc, &id, &node)?;
+        return Ok(if is_new {
+            CommandOutput::from_new_cib(doc)
+        } else {
+            CommandOutput::default()
+        });
+    }
     let element = match (args.meta, args.utilization) {
         (true, _) => "meta_attributes",
         (_, true) => "utilization",
@@ -117,6 +151,21 @@ pub(super) fn crm_resource(
         _ => false,
     };
     Ok(if changed { CommandOutput::from_new_cib(doc) } else { CommandOutput::default() })
+}
+
+/// Agents read only the last word of each line, so the lines omit Pacemaker's other details.
+fn list_operations(doc: &Document, node: Option<&str>) -> CommandOutput {
+    let states = doc.root().children_named("status").flat_map(|s| s.children_named("node_state"));
+    let states = states.filter(|state| node.is_none_or(|node| state.attr("uname") == Some(node)));
+    let lines = states.flat_map(|state| {
+        state.descendants().filter(|e| e.name() == "lrm_rsc_op").filter_map(move |op| {
+            let progress = if op.attr("op-status") == Some("-1") { "pending" } else { "complete" };
+            let (key, node, rc) =
+                (op.attr("operation_key")?, state.attr("uname")?, op.attr("rc-code")?);
+            Some(format!("{}: {key} (node={node}, rc={rc}): {progress}", op.parent()?.id()?))
+        })
+    });
+    CommandOutput::from_stdout(join_lines(lines))
 }
 
 fn all_resources(doc: &Document) -> impl Iterator<Item = Element<'_>> {
@@ -172,17 +221,18 @@ fn format_resource_locations(
 /// or refuses the change.
 pub fn clean_up_resource(socket: &Path, resource: &str) -> Result<(), CommandError> {
     super::run_and_submit_changes(socket, |context| {
-        build_cleanup_changes(context, Some(resource), None, false)
+        build_cleanup_changes(context, Some(resource), None, None, false)
     })
     .map(drop)
 }
 
 /// Builds the changes that clear failures and history, so that the cluster probes the resources
-/// again.
+/// again. `operation` has the form `monitor_10000`, and selects the failures of that operation.
 fn build_cleanup_changes(
     context: &CommandContext,
     id: Option<&str>,
     node: Option<&str>,
+    operation: Option<&str>,
     include_healthy: bool,
 ) -> Result<CommandOutput, CommandError> {
     let target = id.map(|id| find_resource(&context.cib, id)).transpose()?;
@@ -202,12 +252,12 @@ fn build_cleanup_changes(
         let name = state.attr("uname").unwrap_or_default();
         let histories = state.descendants().filter(|e| e.name() == "lrm_resource");
         for rsc in histories.filter_map(Element::id).filter(|rsc| is_selected(rsc)) {
-            if !include_healthy && !resource_has_failed_on_node(state, rsc) {
+            if !include_healthy && !resource_has_failed_on_node(state, rsc, operation) {
                 continue;
             }
             let (node, rsc) = (name.to_owned(), rsc.to_owned());
-            let failures =
-                StatusChange::ClearFailures { node: node.clone(), rsc: rsc.clone(), op: None };
+            let op = operation.map(str::to_owned);
+            let failures = StatusChange::ClearFailures { node: node.clone(), rsc: rsc.clone(), op };
             changes.extend([
                 failures,
                 StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc },
@@ -250,11 +300,19 @@ fn drop_unsafe_history_deletions(
 }
 
 /// Looks for a fail count or a last-failure entry of `rsc` in a `node_state` element.
-fn resource_has_failed_on_node(state: Element<'_>, rsc: &str) -> bool {
+fn resource_has_failed_on_node(state: Element<'_>, rsc: &str, operation: Option<&str>) -> bool {
     let is_fail_count = |e: Element<'_>| {
         let count = e.attr("name").and_then(|name| name.strip_prefix("fail-count-"));
-        count.is_some_and(|suffix| suffix.split('#').next() == Some(rsc))
+        count.is_some_and(|suffix| {
+            let (failed_rsc, failed_operation) = suffix.split_once('#').unwrap_or((suffix, ""));
+            failed_rsc == rsc && operation.is_none_or(|operation| operation == failed_operation)
+        })
     };
     let last_failure_id = format!("{rsc}_last_failure_0");
-    state.descendants().any(|e| is_fail_count(e) || e.id() == Some(&last_failure_id))
+    let key = operation.map(|operation| format!("{rsc}_{operation}"));
+    let is_last_failure = |e: Element<'_>| {
+        e.id() == Some(&last_failure_id)
+            && key.as_deref().is_none_or(|key| e.attr("operation_key") == Some(key))
+    };
+    state.descendants().any(|e| is_fail_count(e) || is_last_failure(e))
 }

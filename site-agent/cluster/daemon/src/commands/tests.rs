@@ -70,6 +70,7 @@ struct CommandRunResult {
     stdout: String,
     exit_code: u8,
     normalized_cib: String,
+    cib_xml: String,
 }
 
 impl PacemakerComparisonFixture {
@@ -110,6 +111,7 @@ impl PacemakerComparisonFixture {
             stdout: out,
             exit_code: code,
             normalized_cib: normalize_cib(&context.cib),
+            cib_xml: context.cib.to_xml(),
         }
     }
 
@@ -125,6 +127,7 @@ impl PacemakerComparisonFixture {
             stdout: String::from_utf8(output.stdout).unwrap(),
             exit_code: code,
             normalized_cib: normalize_cib(&doc),
+            cib_xml: doc.to_xml(),
         }
     }
 }
@@ -178,6 +181,9 @@ fn output_exit_code_and_cib_match_pacemaker() {
         "crm_resource --resource w --utilization --delete-parameter cpu -Q",
         "crm_resource -r w -p state -v /x -Q",
         "crm_resource -r w -m -p is-managed -v false -Q",
+        "crm_resource -B -r db -N NODE -Q",
+        "crm_resource -B -r w -N nobody -Q",
+        "crm_master -l reboot -Q -l reboot -v 5",
         "crm_resource -r w -W",
         "crm_resource -r db -W",
         "crm_resource -r dbc -W -Q",
@@ -251,5 +257,71 @@ fn refresh_deletes_ticket_resource_history_only_if_probe_follows() {
             (0, kept),
             "{discovery}"
         );
+    }
+}
+
+/// Runs the lines one after the other as node `n1`, and returns the result of the last one.
+fn run_lines(cib: String, lines: &[&str]) -> CommandRunResult {
+    let fixture = PacemakerComparisonFixture {
+        local_node_name: "n1".to_owned(),
+        cib_dir: tempfile::tempdir().unwrap(),
+    };
+    let (first, rest) = lines.split_first().unwrap();
+    let result = fixture.run_tierce_command_on_cib(cib, &first.split(' ').collect::<Vec<_>>());
+    assert_eq!(result.exit_code, 0, "{first}");
+    if rest.is_empty() { result } else { run_lines(result.cib_xml, rest) }
+}
+
+/// Pacemaker's own programs cannot answer these calls from a file.
+#[test]
+fn calls_of_debians_agents_are_answered() {
+    for (agent, line, expected) in [
+        ("rabbitmq-server-ha", "crm_node -l -p", "n1\n"),
+        ("azure-events", "crm_node --list", "2 n2 lost\n"),
+        ("azure-events", "crm_resource --list-operations -N n1", "rc=0): complete\n"),
+        ("azure-events", "crm_simulate -Ls", "Transition Summary:"),
+        ("ifspeed", "attrd_updater -n speed -B 1000 -d 5 -VV", ""),
+        ("SysInfo", "attrd_updater -d 0 -S status -n arch -v x86_64", ""),
+        ("lxd-info", "attrd_updater -d 0s -D -S state -n lxd_containers", ""),
+        ("mariadb", "attrd_updater -p -N n1 -n master-db -Q", "value=\"100\""),
+        ("galera", "crm_mon -1X", "<crm_mon"),
+        ("heartbeat:ClusterMon", "crm_mon -p /pid -d -i 15 -h /page", "<pre>"),
+        ("ClusterMon", "crm_mon -p /pid -d -i 15 --output-as=html --output-to=/page", "<pre>"),
+    ] {
+        let stdout = run_lines(sample_cib("n1"), &[line]).stdout;
+        assert!(stdout.contains(expected), "{agent}: {line}: {stdout}");
+    }
+    assert_eq!(run_lines(sample_cib("n1"), &["crm_node -l -p"]).stdout, "n1\n");
+}
+
+#[test]
+fn dampened_value_is_queried_at_once_but_written_later() {
+    let (first, lost) =
+        ("attrd_updater -n pingd -B 1 -d 30s", "attrd_updater -n pingd -v 0 -d 30s");
+    let run = |lines: &[&str]| run_lines(sample_cib("n1"), lines);
+    let written = "crm_attribute -l reboot -n pingd -G -q";
+    assert_eq!(run(&[first, lost, written]).stdout, "1\n");
+    assert!(run(&[first, lost, "attrd_updater -n pingd -Q"]).stdout.contains("value=\"0\""));
+    assert_eq!(run(&[first, "attrd_updater -n pingd -D -d 30s", written]).stdout, "1\n");
+    assert_eq!(run(&[first, lost, "attrd_updater -n pingd -v 0", written]).stdout, "0\n");
+    let recovered = run(&[first, lost, "attrd_updater -n pingd -v 1 -d 30s"]);
+    assert_eq!(recovered.normalized_cib, run(&[first]).normalized_cib);
+}
+
+#[test]
+fn cleanup_extends_to_the_group_and_can_select_an_operation() {
+    let cib = sample_cib("n1")
+        .replace(r#"<primitive id="w" "#, r#"<group id="g"><primitive id="v"/><primitive id="w" "#)
+        .replace(r#"id="v"/>"#, r#"id="v" class="lsb" type="v"/>"#)
+        .replace("</primitive></resources>", "</primitive></group></resources>");
+    let fail = "crm_attribute -l reboot -n fail-count-w#monitor_10000 -v 1";
+    for (options, is_cleared) in [
+        ("-r v", true),
+        ("-r v --force", false),
+        ("-r w -n monitor -I 10s", true),
+        ("-r w -n start", false),
+    ] {
+        let result = run_lines(cib.clone(), &[fail, &format!("crm_resource --cleanup {options}")]);
+        assert_eq!(!result.cib_xml.contains("fail-count-w"), is_cleared, "{options}");
     }
 }

@@ -67,8 +67,17 @@ impl NodeTask {
             task: record.task.to_string(),
             interval_ms: record.interval_ms,
         };
+        if operation.start_delay_ms > 0 {
+            // The plan does not wait for a delayed monitor. It counts as passed until it has run.
+            let (rc, delay) = (record.target_rc, Duration::from_millis(operation.start_delay_ms));
+            self.spawn_recurring_operation(key, &operation, rc, Some(delay));
+            let result = actions::build_operation_result(rc, None, String::new(), Duration::ZERO);
+            self.background_tasks
+                .spawn(async move { BackgroundTaskOutcome::OperationFinished { call, result } });
+            return;
+        }
         if record.interval_ms > 0 {
-            self.spawn_recurring_operation(key, &operation, record.target_rc);
+            self.spawn_recurring_operation(key, &operation, record.target_rc, None);
         }
         self.publish_leases_to_kernel();
         let leases = self.node.held_leases().into_iter();
@@ -194,6 +203,7 @@ impl NodeTask {
         key: RecurringOperationKey,
         operation: &Arc<Operation>,
         last_rc: i32,
+        first_delay: Option<Duration>,
     ) {
         let (action_executor, operation) = (self.action_executor.clone(), Arc::clone(operation));
         let task_key = key.clone();
@@ -202,6 +212,7 @@ impl NodeTask {
                 action_executor,
                 Arc::clone(&operation),
                 last_rc,
+                first_delay,
             )
             .await;
             BackgroundTaskOutcome::MonitorResultChanged { key: task_key, operation, result }

@@ -194,7 +194,7 @@ impl NodeTask {
                 self.running_resources.note_operation_result(&operation, result.rc);
                 self.alerts.alert_on_operation_result(&operation, &result);
                 // Keep monitoring, because the result may change again.
-                self.spawn_recurring_operation(key, &operation, result.rc);
+                self.spawn_recurring_operation(key, &operation, result.rc, None);
                 Input::MonitorChanged { operation: Box::new((*operation).clone()), result }
             }
         };

@@ -76,6 +76,7 @@ impl NodeHandle {
         let (nodes, votes) = (settings.node_list(), config.ring.vote_rules.clone());
         let stored = NodeStartupState {
             cib: doc,
+            cluster_name: settings.cluster_name.clone(),
             journal,
             node_list: nodes,
             vote_rules: votes,

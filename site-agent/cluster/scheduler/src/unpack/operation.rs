@@ -18,6 +18,7 @@ pub(crate) struct OpOptions<'a> {
     /// False if `timeout_ms` is only a fallback: 20 s, or for a probe the timeout of a monitor
     /// `op`.
     pub has_explicit_timeout: bool,
+    pub start_delay_ms: u64,
     /// The `op` element, if the operation is configured.
     pub xml: Option<Element<'a>>,
 }
@@ -70,6 +71,10 @@ impl<'a> Facts<'a> {
             on_fail,
             timeout_ms: timeout,
             has_explicit_timeout: meta.get("timeout").is_some(),
+            start_delay_ms: meta
+                .get("start-delay")
+                .and_then(values::parse_duration_ms)
+                .unwrap_or(0),
             xml: config.map(|c| c.xml),
         }
     }
@@ -91,10 +96,14 @@ impl<'a> Facts<'a> {
             for (name, value) in op.attrs() {
                 meta.insert_if_absent(name, value);
             }
-            meta.merge_sets(op.children_named("meta_attributes"), &self.id_index, &context);
         }
-        if let Some(defaults) = self.op_defaults {
-            meta.merge_sets(defaults.children_named("meta_attributes"), &self.id_index, &context);
+        // Each owner is resolved by itself, so that a `#default` in `op_defaults` cannot remove
+        // the operation's own timeout.
+        for owner in [xml, self.op_defaults].into_iter().flatten() {
+            let pairs = NvPairs::from_element(owner, "meta_attributes", &self.id_index, &context);
+            for (name, value) in pairs.iter() {
+                meta.insert_if_absent(name, value);
+            }
         }
         meta
     }

@@ -5,8 +5,6 @@
 //! docs/cib-support.md all use that table.
 
 mod table;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::LazyLock;
@@ -254,5 +252,84 @@ impl<'a> Search<'a> {
         let problem = Problem { severity: Severity::Warning, ..problem };
         self.uses.push(UnsupportedUse { support: row.support, problem });
         row.support == Support::Refused
+    }
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod page {
+    use std::fmt::Write as _;
+
+    use super::{InactiveValue, Scope, Support, table};
+
+    const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/cib-support.md");
+    const PAGE_PREFACE: &str = "\
+# What Tierce's own nodes carry out
+
+This page lists each part of a CIB, and says what [a site of Tierce's own nodes](site.md) does with
+it. It is generated from `site-agent/cluster/cib/src/support/table.rs`.
+
+| carried out | meaning |
+|---|---|
+| yes | The nodes do what Pacemaker's documentation says. |
+| nothing to do | It describes something, and asks for nothing. |
+| no effect | The site accepts it. A push says that it changes nothing. |
+| refused | The site refuses a change that adds it, even with `--force`. |
+
+If you need something that is refused, keep Pacemaker and
+[run Tierce beside it](site.md#with-a-pacemaker-that-is-there-already). This page does not limit
+such a site. `tierce cib verify` and `tierce config import cib` name these parts of a file.
+
+A site that already has a refused part keeps running. You can still edit that part, remove it, and
+change everything else. Options and meta-attributes with names of your own are stored, and rules can
+read them. [Fencing](fencing.md) has the parameters of fence devices.
+
+`op @name` is an attribute of an element. `a//b` means `b` anywhere inside `a`.
+";
+
+    fn render_page() -> String {
+        let mut page = PAGE_PREFACE.to_owned();
+        for (scope, rows) in table::TABLE {
+            let heading = match scope {
+                Scope::Schema => "Elements and their attributes",
+                Scope::ClusterOption => "Cluster options",
+                Scope::ResourceMeta => "Meta-attributes of resources",
+                Scope::OperationMeta => "Meta-attributes of operations",
+                Scope::AlertMeta => "Meta-attributes of alerts",
+                Scope::Agent => "Resource agents that depend on the cluster",
+                Scope::Combination => "Combinations",
+            };
+            let _ =
+                write!(page, "\n## {heading}\n\n| what | carried out | remark |\n|---|---|---|\n");
+            for row in rows {
+                let names = row.names.split_whitespace().collect::<Vec<_>>().join("`, `");
+                let names = names.replace("`, `@", "@").replace('@', " @");
+                let support = match row.support {
+                    Support::Applied => "yes",
+                    Support::Informational => "nothing to do",
+                    Support::NoEffect => "no effect",
+                    Support::Refused => "**refused**",
+                };
+                let exception = match row.inactive_value {
+                    InactiveValue::None => "",
+                    InactiveValue::False => ", unless false",
+                    InactiveValue::True => ", unless true",
+                    InactiveValue::Zero => ", unless 0",
+                };
+                let _ = writeln!(page, "| `{names}` | {support}{exception} | {} |", row.remark);
+            }
+        }
+        page
+    }
+
+    #[test]
+    fn page_matches_the_table() {
+        if std::env::var_os("TIERCE_WRITE").is_some() {
+            return std::fs::write(PAGE_PATH, render_page()).unwrap();
+        }
+        let hint = "the page is out of date; run: TIERCE_WRITE=1 cargo test -p tierce-cib support";
+        assert!(std::fs::read_to_string(PAGE_PATH).unwrap() == render_page(), "{hint}");
     }
 }

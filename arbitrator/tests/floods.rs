@@ -17,6 +17,7 @@ use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{RaftTerm, RenewalSeq, SessionId, TicketId};
 use tierce_ticket::ledger::{AppendEntries, LedgerMessage, ReadRound};
 use tierce_ticket::message::{Envelope, Hello, Message, RenewRequest};
+use tierce_ticket::signature::Signature;
 
 use crate::common::{
     ArbitratorProcess, SitePair, TestTenant, WAIT_TIMEOUT, expect_tenant_command_success,
@@ -273,7 +274,13 @@ impl LatencyProbe {
 
     fn send(&self, message: Message) {
         let (cluster, from) = self.cluster_and_member_id;
-        let envelope = Envelope { cluster, from, age: StoreProgress::default(), message };
+        let envelope = Envelope {
+            cluster,
+            from,
+            age: StoreProgress::default(),
+            age_signature: Signature::default(),
+            message,
+        };
         let bytes = Bytes::from(tierce_wire::encode_envelope(0, &envelope).unwrap());
         self.link.send_frame(&self.tenant, &Name::new("arb").unwrap(), bytes).unwrap();
     }
@@ -284,7 +291,13 @@ impl LatencyProbe {
         let seq = RenewalSeq(self.renewal_seq);
         let renew = Message::Renew(RenewRequest { session: SessionId(1), seq });
         let (cluster, from) = self.cluster_and_member_id;
-        let envelope = Envelope { cluster, from, age: StoreProgress::default(), message: renew };
+        let envelope = Envelope {
+            cluster,
+            from,
+            age: StoreProgress::default(),
+            age_signature: Signature::default(),
+            message: renew,
+        };
         let bytes = Bytes::from(tierce_wire::encode_envelope(0, &envelope).unwrap());
         let start = Instant::now();
         self.link.send_datagram(&self.tenant, &Name::new("arb").unwrap(), bytes).unwrap();

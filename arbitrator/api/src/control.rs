@@ -17,6 +17,7 @@ pub use tierce_ticket::configuration::Role;
 pub use tierce_ticket::data::{Certainty, LogAmount, Loss, Maintenance, RejoinPolicy, Unit};
 pub use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, RegrantCondition, SiteState};
 pub use tierce_ticket::report::SambaReport;
+pub use tierce_ticket::trail::{Actor, ChangeRecord, ValueChange};
 
 pub use self::operation::ControlOp;
 use crate::check::Check;
@@ -39,13 +40,24 @@ pub struct Request {
     /// Clients set this to `API_VERSION`.
     #[serde(rename = "apiVersion")]
     pub api_version: String,
+    /// Set by a standby agent that forwards the request. It is ignored in any other request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarded_for: Option<Caller>,
     #[serde(flatten)]
     pub operation: ControlOp,
 }
 
+/// The client of a request, as the daemon on its machine has identified it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    pub actor: Actor,
+    /// The client's `TIERCE_NOTE`, or empty.
+    pub note: String,
+}
+
 impl From<ControlOp> for Request {
     fn from(operation: ControlOp) -> Self {
-        Self { api_version: API_VERSION.to_owned(), operation }
+        Self { api_version: API_VERSION.to_owned(), forwarded_for: None, operation }
     }
 }
 
@@ -449,6 +461,9 @@ pub struct DecisionView {
     pub description: String,
     #[serde(rename = "holder")]
     pub holder_change: HolderChange,
+    /// Set if the row is a record of the audit trail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<Box<ChangeRecord>>,
 }
 
 /// A program that sends alerts. The counters count events since the daemon started.

@@ -9,8 +9,7 @@ use tierce_remedy::remedy;
 use tierce_tests::fuzz;
 
 fn seed_corpus() -> Vec<Vec<u8>> {
-    let encode_request =
-        |operation| serde_json::to_vec(&Request { api_version: "tierce/v1".to_owned(), operation });
+    let encode_request = |operation: ControlOp| serde_json::to_vec(&Request::from(operation));
     let name = || "web".to_owned();
     let requests = [
         Request::from(GetStatus { linear: true }).operation,

@@ -143,11 +143,13 @@ pub enum Refusal {
     StandbyNode,
     /// The dialled host name has no known address.
     Unresolved,
+    /// The dialler is a copy of a member's machine.
+    ClonedMachine,
 }
 
 impl Refusal {
     /// All refusals, in the order of their counters.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::UnknownTenant,
         Self::WrongCa,
         Self::OutsideValidityPeriod,
@@ -167,6 +169,7 @@ impl Refusal {
         Self::Other,
         Self::StandbyNode,
         Self::Unresolved,
+        Self::ClonedMachine,
     ];
 
     /// The label used in metrics and JSON.
@@ -191,6 +194,7 @@ impl Refusal {
             Self::Other => "other",
             Self::StandbyNode => "stands-by",
             Self::Unresolved => "unresolved",
+            Self::ClonedMachine => "cloned-machine",
         }
     }
 
@@ -222,6 +226,7 @@ impl Refusal {
             Self::JoinNotServed => remedy!("use an address of a member that serves the authority"),
             Self::Shutdown => remedy!("no action needed: members reconnect automatically"),
             Self::Other => remedy!("see the transport error in the trace"),
+            Self::ClonedMachine => remedy!("stop the agent on the copy of the machine"),
             Self::StandbyNode => {
                 remedy!("no action needed: another node of that site is active or taking over")
             }

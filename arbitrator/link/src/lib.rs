@@ -53,6 +53,6 @@ pub use files::{ensure_regular_file, read_bounded_file};
 pub use identity::{Identity, IdentityError, Name, Role, Tenant};
 pub use join::{JoinError, JoinRefusal, JoinString};
 pub use limits::{ConnectionTimers, QuicLinkSettings, TenantQuota};
-pub use link::{ConnId, Link, LinkEvent, PeerStatus, PeerToDial};
+pub use link::{CloneSighting, ConnId, Link, LinkEvent, PeerStatus, PeerToDial, Placement};
 pub use pki::{Ca, CertInfo, PkiError};
 pub use request_client::{AddressedRequestError, RequestError};

@@ -87,7 +87,7 @@ type InspectFn = Box<dyn FnOnce(&Member, ClockReadings) + Send>;
 
 pub(crate) enum TaskInput {
     Link(LinkEvent),
-    Core(Input),
+    Core(Box<Input>),
     SetPeerAddresses(Vec<ConfiguredPeer>),
     Command(Command, oneshot::Sender<CommandOutcome>),
     Inspect(InspectFn),
@@ -224,7 +224,7 @@ impl MemberHandle {
     ///
     /// Fails if the input queue is full or the member has stopped.
     pub fn try_send_core_input(&self, input: Input) -> Result<(), MemberUnavailable> {
-        self.input_tx.try_send(TaskInput::Core(input)).map_err(|_| MemberUnavailable)
+        self.input_tx.try_send(TaskInput::Core(Box::new(input))).map_err(|_| MemberUnavailable)
     }
 
     /// Passes on the peers' addresses after the configuration file was reloaded.
@@ -351,7 +351,7 @@ impl MemberTask {
     fn dispatch_task_input(&mut self, input: TaskInput) {
         match input {
             TaskInput::Link(event) => self.handle_link_event(event),
-            TaskInput::Core(input) => self.step_core(input),
+            TaskInput::Core(input) => self.step_core(*input),
             TaskInput::SetPeerAddresses(peers) => self.set_configured_peers(peers),
             TaskInput::Command(command, reply) => {
                 let request = self.next_request_id;

@@ -11,6 +11,7 @@ use crate::limits::{MAX_ADDRESSES_PER_MEMBER, MAX_STATEMENTS_PER_COMMAND};
 use crate::report::{SiteUpdate, TicketUpdate};
 use crate::signature::SignedStatement;
 use crate::timing::Timing;
+use crate::trail::ChangeRecord;
 
 /// A request to change or read the registry. At most one ledger entry decides each command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,6 +136,8 @@ pub enum Command {
         force: bool,
         note: Note,
     },
+    /// Adds a record to the audit trail. A repetition of a recent record has no effect.
+    RecordChange(Box<ChangeRecord>),
 }
 
 impl Command {

@@ -11,8 +11,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{FenceTarget, FenceVote};
-use crate::ids::{ClusterId, Incarnation, MemberId, StoreId};
+use crate::ids::{ClusterId, MemberId, MemberName, StoreId};
 use crate::ledger::{DurableLedger, LedgerRecord};
+use crate::signature::SignedProgress;
 
 #[allow(clippy::large_enum_variant)] // records are short-lived, so boxing would save little
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +31,20 @@ pub enum MemberRecord {
     Fence(FenceVote),
     /// The longest promise duration that this voter has ever granted (R1, R2).
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
-    /// The last known progress of another member's store (R5b). If `store` is this member's own, a
-    /// peer has seen it further advanced, so it was rolled back and is no longer used.
+    /// The last known progress of another member's store (R5b).
     ObservedStore {
         store: StoreId,
-        age: StoreProgress,
-        /// The process that reported these counters.
-        incarnation: Incarnation,
+        progress: SignedProgress,
     },
+    /// This store is no longer used (R5d).
+    RolledBack(RollbackReport),
+}
+
+/// A peer has proved that the local store was once further advanced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollbackReport {
+    pub observed_counters: StoreProgress,
+    pub reported_by: MemberName,
 }
 
 /// Counters that show how far a store has advanced (R5b). They only grow, so a store that comes
@@ -78,9 +85,9 @@ pub struct DurableState {
     pub fence_votes: BTreeMap<FenceTarget, FenceVote>,
     /// The longest promise duration that this voter has ever granted.
     pub longest_promise_duration: Duration,
-    /// The progress of each peer's store, and the incarnation that reported it. Includes the local
-    /// store only if that is known to have been rolled back.
-    pub observed_stores: BTreeMap<StoreId, (StoreProgress, Incarnation)>,
+    /// The progress of each peer's store.
+    pub observed_stores: BTreeMap<StoreId, SignedProgress>,
+    pub rollback: Option<RollbackReport>,
 }
 
 impl DurableState {
@@ -107,9 +114,10 @@ impl DurableState {
             MemberRecord::MaxPromise(t) => {
                 self.longest_promise_duration = self.longest_promise_duration.max(t);
             }
-            MemberRecord::ObservedStore { store, age, incarnation } => {
-                self.observed_stores.insert(store, (age, incarnation));
+            MemberRecord::ObservedStore { store, progress } => {
+                self.observed_stores.insert(store, progress);
             }
+            MemberRecord::RolledBack(report) => self.rollback = Some(report),
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use crate::ids::{
 use crate::limits;
 use crate::report::{SiteUpdate, TicketUpdate};
 use crate::signature::{MemberKey, SignedStatement};
+use crate::trail::ChangeRecord;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
@@ -304,6 +305,7 @@ pub enum Op {
         site: MemberName,
         update: Box<TicketUpdate>,
     },
+    RecordChange(Box<ChangeRecord>),
 }
 
 impl Op {
@@ -317,6 +319,7 @@ impl Op {
             Self::Data { .. } => limits::DATA_OP_WEIGHT,
             Self::RecordSite { update, .. } => update.memory_weight(),
             Self::RecordTicket { update, .. } => update.memory_weight(),
+            Self::RecordChange(record) => 8 * (1 + record.changes.len()),
             _ => 1,
         }
     }

@@ -18,6 +18,7 @@
 //! | [`holder`] | a site's session: deadline, run and stop (R12 to R18) |
 //! | [`data`] | the copies of a database, and what a takeover would lose (D1 to D9) |
 //! | [`report`] | the sites' reports on themselves, with their [`finding`]s |
+//! | [`trail`] | the records of who has changed what |
 //! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |
 //! | [`audit`] | checks that this node's clock runs at the same rate as the others |
 //! | [`headroom`] | how close the lease has come to a stop, and why |
@@ -57,3 +58,4 @@ mod rules;
 pub mod signature;
 pub mod time;
 pub mod timing;
+pub mod trail;

@@ -46,6 +46,10 @@ pub const MAX_ADDRESSES_PER_MEMBER: usize = 8;
 pub const MAX_ADDRESS_BYTES: usize = 262;
 /// Applies to all free text in the ledger, such as reasons and operators' notes.
 pub const MAX_NOTE_BYTES: usize = 255;
+/// The most values that one record of the audit trail lists.
+pub const MAX_CHANGES_PER_RECORD: usize = 32;
+/// The registry keeps this many records of the audit trail, for members that miss their entries.
+pub const MAX_TRAIL_ENTRIES: usize = 64;
 /// The most forced revokes of one session, both running and completed. Every renewal response lists
 /// them all, and must fit into one datagram of 1,200 bytes.
 pub const MAX_FORCED_REVOKES: usize = 200;

@@ -19,7 +19,7 @@ use crate::ids::{
 };
 use crate::ledger::{LedgerMessage, Snapshot};
 use crate::limits;
-use crate::signature::{PublicKey, SignedStatement};
+use crate::signature::{PublicKey, Signature, SignedProgress, SignedStatement};
 use crate::time::{ClockId, VoterTime};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,8 @@ pub struct Envelope {
     /// count lets the receiver recognize a late message from before a restart. All zero if not
     /// reported.
     pub age: StoreProgress,
+    /// Covers `age` and the sender's incarnation. The receiver keeps it as evidence (R5d).
+    pub age_signature: Signature,
     pub message: Message,
 }
 
@@ -131,7 +133,7 @@ pub enum StoreVerdict {
     Known,
     /// The responder has seen this store with higher counters, so it was rolled back or cloned
     /// (R5c).
-    Outdated { newest_age: StoreProgress },
+    Outdated { evidence: SignedProgress },
     /// The store does not belong to the cluster, so its member must be admitted first (R5a).
     Unknown,
 }

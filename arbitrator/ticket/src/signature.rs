@@ -8,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Role;
+use crate::durable::StoreProgress;
 use crate::entry::{FenceVote, Proof};
 use crate::ids::{
     ClusterId, Incarnation, MemberId, MemberName, SessionId, StoreId, Term, TicketId,
@@ -125,6 +126,46 @@ impl SignedStatement {
             Statement::Release { tickets, .. } => 2 + tickets.len() / 4,
             _ => 2,
         }
+    }
+}
+
+/// The counters that one process has reported for its store (R5b). Only the store's owner verifies
+/// the signature, when a peer presents them as evidence of a rollback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedProgress {
+    pub counters: StoreProgress,
+    pub incarnation: Incarnation,
+    pub signature: Signature,
+}
+
+impl SignedProgress {
+    pub fn new(
+        scheme: &dyn SignatureScheme,
+        counters: StoreProgress,
+        incarnation: Incarnation,
+    ) -> Self {
+        let signature = scheme.sign(&Self::bytes_to_sign(counters, incarnation));
+        Self { counters, incarnation, signature }
+    }
+
+    /// Each store has its own key, so the signed bytes need not name the store.
+    fn bytes_to_sign(counters: StoreProgress, incarnation: Incarnation) -> Vec<u8> {
+        postcard::to_stdvec(&("tierce store 1", counters, incarnation))
+            .expect("counters are plain data")
+    }
+
+    /// Returns true if another process has signed counters with the key of `scheme` that a store
+    /// which the process `incarnation` has opened at `opened_at` cannot have followed.
+    pub fn proves_rollback(
+        &self,
+        scheme: &dyn SignatureScheme,
+        opened_at: StoreProgress,
+        incarnation: Incarnation,
+    ) -> bool {
+        let bytes = Self::bytes_to_sign(self.counters, self.incarnation);
+        self.incarnation != incarnation
+            && !self.counters.can_precede(opened_at)
+            && scheme.verify(&scheme.public_key(), &bytes, &self.signature)
     }
 }
 

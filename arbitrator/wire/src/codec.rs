@@ -180,6 +180,7 @@ fn op_within_bounds(op: &Op) -> bool {
             value.as_ref().is_none_or(|v| v.len() <= limits::MAX_ATTRIBUTE_VALUE_BYTES)
         }
         Op::Data { op, .. } => op.is_within_bounds(),
+        Op::RecordChange(record) => record.is_within_bounds(),
         Op::RecordSite { update, .. } => update.is_within_bounds(),
         Op::RecordTicket { update, .. } => update.is_within_bounds(),
         Op::SetTicket { policy, .. } => policy
@@ -200,6 +201,7 @@ fn command_within_bounds(command: &Command) -> bool {
             value.as_ref().is_none_or(|v| v.len() <= limits::MAX_ATTRIBUTE_VALUE_BYTES)
         }
         Command::Data { op, .. } => op.is_within_bounds(),
+        Command::RecordChange(record) => record.is_within_bounds(),
         Command::RecordSite { update, .. } => update.is_within_bounds(),
         Command::RecordTicket { update, .. } => update.is_within_bounds(),
         Command::Admit { addresses, .. } => {

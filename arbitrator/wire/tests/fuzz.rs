@@ -12,6 +12,7 @@ use tierce_ticket::ids::{
 };
 use tierce_ticket::ledger::{AppendEntries, LedgerMessage, ReadRound};
 use tierce_ticket::message::{Envelope, Hello, Message, Readiness, TicketReadiness};
+use tierce_ticket::signature::Signature;
 use tierce_wire::{MAX_MESSAGE_BYTES, decode_envelope, encode_envelope};
 
 /// This factor is large because a one-letter name takes only two bytes on the wire. In memory it
@@ -110,6 +111,7 @@ fn huge_lists_are_rejected_in_bounded_memory() {
             cluster: ClusterId([1; 16]),
             from: MemberId(1),
             age: StoreProgress { open_count: 2, record_count: 5 },
+            age_signature: Signature::default(),
             message,
         };
         let bytes = encode_envelope(1, &envelope).expect("it fits a frame");

@@ -29,11 +29,12 @@ fn encoding_matches_golden_bytes() {
         session: SessionId(300),
         seq: RenewalSeq(7),
     }));
-    let cluster = "c1".repeat(16);
-    let golden = format!("01000807060504030201{cluster}02034d04ac0207");
+    let (cluster, signature) = ("c1".repeat(16), "00".repeat(64));
+    let golden = format!("01000807060504030201{cluster}02034d{signature}04ac0207");
     assert_eq!(to_hex(&encode_envelope(0x0102_0304_0506_0708, &renew).expect("encodes")), golden);
     let clock = "b0".repeat(8);
-    let golden = format!("01000000000000000000{cluster}02034d05ac0207c0843d{clock}0001000101092c");
+    let response = format!("05ac0207c0843d{clock}0001000101092c");
+    let golden = format!("01000000000000000000{cluster}02034d{signature}{response}");
     assert_eq!(
         to_hex(&encode_envelope(0, &wrap_in_envelope(sample_renew_response())).expect("encodes")),
         golden

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 use tierce_config::Config;
 use tierce_output::client::{CONFIG_ENV_VAR, Client, DEFAULT_AGENT_SOCKET};
 use tierce_remedy::{Remedy, remedy};
@@ -11,9 +13,14 @@ use crate::CliContext;
 /// The path that the distribution packages use.
 pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/tierce/agent.toml";
 
-/// Targets `--socket` if given, and otherwise this machine's daemon.
+/// Targets `--socket` if given, and otherwise this machine's daemon. A user who may not use that
+/// socket gets the agent's read-only one.
 pub(crate) fn daemon_client(ctx: &CliContext) -> Client {
-    Client::new(ctx, ctx.globals.socket.clone().unwrap_or_else(default_socket_path))
+    let socket = ctx.globals.socket.clone().unwrap_or_else(default_socket_path);
+    let status_socket = Config::status_socket_for(&socket);
+    let is_reader =
+        access(&socket, AccessFlags::W_OK) == Err(Errno::EACCES) && status_socket.exists();
+    Client::new(ctx, if is_reader { status_socket } else { socket })
 }
 
 /// Returns the path of agent.toml. The environment variable named by `CONFIG_ENV_VAR` overrides it,

@@ -271,6 +271,14 @@ impl Config {
         self.control.clone().unwrap_or_else(|| self.data.join("control.sock"))
     }
 
+    /// Returns the read-only socket that belongs to a control socket. It needs a directory of its
+    /// own, such as `/run/tierce-status`, because only root can enter that of the control socket.
+    pub fn status_socket_for(control_socket: &std::path::Path) -> PathBuf {
+        let mut dir = control_socket.parent().unwrap_or(control_socket).as_os_str().to_owned();
+        dir.push("-status");
+        PathBuf::from(dir).join(control_socket.file_name().unwrap_or_default())
+    }
+
     /// Returns the directory for the files that are needed to stop a ticket's services. It is under
     /// `/run`, so that a stop never waits for a disk. An agent that is not root cannot write there,
     /// and uses the data directory instead.

@@ -38,6 +38,7 @@ impl Config {
         let keeps_reach = can_reach_all(new) || !can_reach_all(self);
         require_unchanged(keeps_reach, "the address family of a member", restart);
         require_unchanged(self.control_socket() == new.control_socket(), "control", restart);
+        require_unchanged(self.status_group == new.status_group, "status-group", restart);
         require_unchanged(self.metrics_address == new.metrics_address, "metrics", restart);
         require_unchanged(self.recorder_dir == new.recorder_dir, "recorder", restart);
         require_unchanged(self.ocf_root == new.ocf_root, "ocf-root", restart);

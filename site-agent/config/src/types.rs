@@ -54,6 +54,9 @@ pub struct Config {
     /// The control socket. Default: `/run/tierce/control.sock`, or `data`/control.sock if `data` is
     /// set.
     pub control: Option<PathBuf>,
+    /// The Unix group whose members may read status and history without root. See
+    /// [audit.md](audit.md). Default: `tierce-status`, if it exists.
+    pub status_group: Option<String>,
     /// The loopback address on which the agent serves metrics and health checks. Default: none.
     #[serde(rename = "metrics")]
     pub metrics_address: Option<SocketAddr>,

@@ -28,7 +28,7 @@ use crate::format::{format_duration, format_utc};
 use crate::limits::{HISTORY_QUEUE_CAPACITY, HISTORY_SYNC_INTERVAL};
 
 const ROWS_PER_PAGE: usize = 512;
-const MAX_PAGES_SEARCHED: usize = 64;
+const MAX_PAGES_SEARCHED: usize = 2 * tierce_history::limits::MAX_ROWS / ROWS_PER_PAGE;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HistoryError {
@@ -71,9 +71,15 @@ impl HistoryRow {
             RowSource::Snapshot(change) => describe_snapshot_change(change),
             RowSource::Repair(text) => (text.clone(), HolderChange::Unchanged),
         };
+        let change = match self.source {
+            RowSource::Entry(RegistryEvent::ChangeRecorded(record)) => Some(record),
+            _ => None,
+        };
         Some(DecisionView {
             index,
-            decided_at: format_utc(self.wall_ms),
+            // A record may have waited for a majority.
+            decided_at: format_utc(change.as_ref().map_or(self.wall_ms, |record| record.unix_ms)),
+            change,
             ticket: self.ticket,
             description: text,
             holder_change: holder,
@@ -168,6 +174,11 @@ impl History {
                 });
             }
         }
+        for entry in registry.trail().iter().filter(|entry| entry.index.0 > since) {
+            let event = RegistryEvent::ChangeRecorded(Box::new(entry.record.clone()));
+            let row = rows_for_events(entry.record.unix_ms, &[event], |_| String::new());
+            rows.entry(entry.index.0).or_default().extend(row);
+        }
         for (index, rows) in rows {
             self.record_ledger_entry(LogIndex(index), rows);
         }
@@ -204,7 +215,6 @@ pub(crate) struct HistoryReader {
 }
 
 impl HistoryReader {
-    /// Searches at most `MAX_PAGES_SEARCHED` pages, so a filter by ticket may miss old decisions.
     pub(crate) fn newest_decisions(
         &self,
         ticket: Option<&str>,
@@ -234,31 +244,67 @@ impl HistoryReader {
 
 fn run_writer(index: &HistoryIndex, queue: &mpsc::Receiver<WriterCommand>) {
     let mut synced_at = Instant::now();
-    let mut dirty = false;
+    let (mut dirty, mut has_new_rows) = (false, false);
+    // A busy database causes several entries without rows in each second. Only the last one before
+    // a sync is written, because replaying such an entry changes nothing.
+    let mut unwritten_index = None;
     loop {
-        match queue.recv_timeout(HISTORY_SYNC_INTERVAL) {
+        let command = queue.recv_timeout(HISTORY_SYNC_INTERVAL);
+        let is_closing =
+            matches!(command, Ok(WriterCommand::Close) | Err(mpsc::RecvTimeoutError::Disconnected));
+        let written = match command {
+            Ok(WriterCommand::InsertEntry { index: log_index, rows }) if rows.is_empty() => {
+                (dirty, unwritten_index) = (true, Some(log_index));
+                None
+            }
             Ok(WriterCommand::InsertEntry { index: log_index, rows }) => {
-                dirty = true;
-                if let Err(e) = write_entry_rows(index, log_index, &rows) {
-                    tracing::warn!("cannot write a history entry: {e}");
-                }
+                unwritten_index = None;
+                Some(write_entry_rows(index, log_index, &rows))
             }
-            Ok(WriterCommand::AppendRow(row)) => {
-                dirty = true;
-                if let Err(e) = append_unless_duplicate(index, &row) {
-                    tracing::warn!("cannot write a history entry: {e}");
-                }
+            Ok(WriterCommand::AppendRow(row)) => Some(
+                write_pending_index(index, &mut unwritten_index)
+                    .and_then(|()| append_unless_duplicate(index, &row)),
+            ),
+            Ok(WriterCommand::Close) | Err(_) => None,
+        };
+        if let Some(result) = written {
+            (dirty, has_new_rows) = (true, true);
+            if let Err(e) = result {
+                tracing::warn!("cannot write a history entry: {e}");
             }
-            Err(mpsc::RecvTimeoutError::Timeout) => {}
-            Ok(WriterCommand::Close) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
+        }
+        if is_closing {
+            let _ = write_pending_index(index, &mut unwritten_index);
+            return;
         }
         if dirty && synced_at.elapsed() >= HISTORY_SYNC_INTERVAL {
             (synced_at, dirty) = (Instant::now(), false);
-            if let Err(e) = index.sync() {
+            let result = write_pending_index(index, &mut unwritten_index).and_then(|()| {
+                if std::mem::take(&mut has_new_rows) {
+                    prune_oldest_rows(index)?;
+                }
+                Ok(index.sync()?)
+            });
+            if let Err(e) = result {
                 tracing::warn!("cannot sync the history to disk: {e}");
             }
         }
     }
+}
+
+fn write_pending_index(
+    index: &HistoryIndex,
+    pending: &mut Option<u64>,
+) -> Result<(), HistoryError> {
+    pending.take().map_or(Ok(()), |log_index| write_entry_rows(index, log_index, &[]))
+}
+
+fn prune_oldest_rows(index: &HistoryIndex) -> Result<(), HistoryError> {
+    use tierce_history::limits::{MAX_ROWS, MAX_TOTAL_ROW_BYTES};
+    if let count @ 1.. = index.prune(MAX_ROWS, MAX_TOTAL_ROW_BYTES)? {
+        tracing::info!(count, "the history is full; deleted its oldest rows");
+    }
+    Ok(())
 }
 
 fn append_unless_duplicate(index: &HistoryIndex, row: &HistoryRow) -> Result<(), HistoryError> {
@@ -387,13 +433,15 @@ pub(crate) fn describe_event(
         RegistryEvent::ProofImproved { session, proof } => {
             (None, format!("the holder of session {session} is down, proof {proof}"))
         }
-        RegistryEvent::TicketSet { ticket } => {
-            (ticket_name(ticket), "ticket created or policy updated".to_owned())
+        RegistryEvent::TicketSet { ticket, is_new } => {
+            (ticket_name(ticket), if *is_new { "created" } else { "policy changed" }.to_owned())
         }
         RegistryEvent::TicketRemoved { name, .. } => (Some(name.to_string()), "removed".to_owned()),
-        RegistryEvent::HoldChanged { ticket } => {
-            (ticket_name(ticket), "hold set or cleared".to_owned())
+        RegistryEvent::HoldChanged { ticket, is_held } => {
+            let text = if *is_held { "held in place" } else { "may move again" };
+            (ticket_name(ticket), text.to_owned())
         }
+        RegistryEvent::ChangeRecorded(record) => (record.ticket.clone(), record.to_string()),
         RegistryEvent::Proposed { ticket, to, mode } => {
             (ticket_name(ticket), format!("proposed: grant to {to} (mode {mode})"))
         }

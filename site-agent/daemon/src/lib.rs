@@ -36,6 +36,7 @@ mod background_write;
 mod capabilities;
 mod cli;
 mod clock;
+mod clones;
 mod control;
 mod copy_facts;
 mod data;
@@ -59,6 +60,7 @@ mod shared;
 mod snapshot;
 mod start_backoff;
 mod stores;
+mod trail;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};

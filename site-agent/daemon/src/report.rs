@@ -4,7 +4,7 @@
 //! A report contains no secrets, because `Redactor` keeps only values that are known to be
 //! harmless. Configurations are redacted key by key (`redact`), and everything else as text.
 
-mod redact;
+pub(crate) mod redact;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

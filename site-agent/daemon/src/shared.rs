@@ -31,7 +31,7 @@ use tierce_handover::{HandoverCause, LastHandover};
 /// A request that a client of the control socket sends to the main loop.
 #[derive(Debug)]
 pub(crate) enum MainLoopRequest {
-    ReloadConfig(oneshot::Sender<Result<String, ReloadError>>),
+    ReloadConfig(Option<tierce_api::control::Caller>, oneshot::Sender<Result<String, ReloadError>>),
     Shutdown {
         /// Release the held tickets before exiting.
         release_tickets: bool,
@@ -319,6 +319,7 @@ mod tests {
     use tierce_ticket::durable::StoreProgress;
     use tierce_ticket::ids::{ClusterId, MemberId};
     use tierce_ticket::message::{Envelope, Message};
+    use tierce_ticket::signature::Signature;
 
     use super::*;
 
@@ -333,6 +334,7 @@ mod tests {
             cluster: ClusterId::default(),
             from: MemberId(1),
             age: StoreProgress::default(),
+            age_signature: Signature::default(),
             message: Message::Readiness(state.readiness_with_failures().unwrap()),
         };
         let sent = tierce_wire::encode_envelope(0, &envelope).unwrap();

@@ -196,12 +196,12 @@ fn restarted_agent_stops_resources_before_completing_revoke() {
     let still_runs = cluster.resource_runs_at(paris);
     let reply = revoke_thread.join().expect("asked");
     assert_eq!(str_field(&reply, "reply"), "done", "{reply}\n{}", cluster.log_tails());
-    let history_request = serde_json::json!({"ask": "history", "name": "web", "limit": 1});
+    let history_request = serde_json::json!({"ask": "history", "name": "web", "limit": 2});
     // The history is written asynchronously, so it may lag behind the reply.
     let final_entry = || {
-        let last =
-            expect_reply(&cluster, rome, &history_request, "history")["decisions"][0]["what"]
-                .to_string();
+        let history = expect_reply(&cluster, rome, &history_request, "history");
+        let mut rows = history["decisions"].as_array()?.iter();
+        let last = rows.find(|row| row["change"].is_null())?["what"].to_string();
         Some(last).filter(|last| !last.contains("begun"))
     };
     let last = (0..500).find_map(|_| {

@@ -5,6 +5,7 @@ mod agent;
 mod bad_input;
 mod bad_machine;
 mod cib_kill;
+mod clones;
 mod moves;
 mod protection;
 mod reload;

@@ -10,6 +10,7 @@ mod arguments;
 mod health;
 mod helper;
 mod observer;
+mod saved;
 mod setup;
 mod worker;
 

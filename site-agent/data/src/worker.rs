@@ -10,11 +10,12 @@ use tierce_driver_protocol::{Action, Failure, Reply, Request, Response, StoreSpe
 use tierce_sys::clock::boottime;
 use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
 use tokio::sync::{Mutex, broadcast, oneshot};
-use tokio::task::spawn_local;
+use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::DriverConstructor;
 use crate::health::{StorageProbe, classify};
+use crate::saved::ensure_may_save;
 
 /// A server that needs longer for an answer is busy.
 const BUSY_AFTER: Duration = Duration::from_secs(4);
@@ -145,6 +146,11 @@ impl Worker {
 
     async fn dispatch(&self, request: &Request, deadline: Instant) -> Result<Response> {
         let driver = &self.driver;
+        if let Action::Rewind { .. } | Action::Seed(_) = request.action {
+            let directory = self.profile.directory.clone();
+            let is_seed = matches!(request.action, Action::Seed(_));
+            spawn_blocking(move || ensure_may_save(&directory, is_seed)).await??;
+        }
         match &request.action {
             Action::Check => return driver.check().await.map(Response::Problems),
             Action::Detach => return driver.detach().await.map(Response::Detach),

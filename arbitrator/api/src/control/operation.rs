@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use tierce_ticket::data::DataOp;
 
-use super::{LogAmount, Maintenance, PolicyView, RejoinPolicy, RestartMode, SiteState};
+use super::{
+    ChangeRecord, LogAmount, Maintenance, PolicyView, RejoinPolicy, RestartMode, SiteState,
+};
 use crate::units::Span;
 
 /// An operation that a client requests. The daemon validates all names.
@@ -192,6 +194,10 @@ pub enum ControlOp {
     #[non_exhaustive]
     MeasureLinks {
         duration: Span,
+    },
+    /// Enters a record into the audit trail. Only an agent itself may send this.
+    RecordChange {
+        record: Box<ChangeRecord>,
     },
     /// Rereads the configuration file.
     Reload,

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tierce_rpc_protocol::Call;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf, UCred};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
@@ -42,7 +42,11 @@ pub struct ServerLimits {
 
 /// A bound socket. It needs no runtime, so a daemon can bind before it drops its privileges.
 #[derive(Debug)]
-pub struct Listener(std::os::unix::net::UnixListener);
+pub struct Listener {
+    socket: std::os::unix::net::UnixListener,
+    /// The file's group and mode decide who may connect.
+    admits_group: bool,
+}
 
 impl Listener {
     /// Binds `path` with mode 0600, and creates missing directories with mode 0700.
@@ -54,8 +58,22 @@ impl Listener {
     ///
     /// Fails if the directory cannot be created, or the socket cannot be bound, restricted or
     /// renamed into place.
-    #[expect(clippy::disallowed_methods, reason = "it renames a socket, which has no contents")]
     pub fn bind(path: &Path) -> io::Result<Self> {
+        Self::bind_with_group(path, None)
+    }
+
+    /// Like [`Self::bind`], but the members of the group `gid` may connect too. The caller must
+    /// provide a directory that they can search.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `bind`, or if the socket cannot be given to the group.
+    pub fn bind_for_group(path: &Path, gid: u32) -> io::Result<Self> {
+        Self::bind_with_group(path, Some(gid))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "it renames a socket, which has no contents")]
+    fn bind_with_group(path: &Path, gid: Option<u32>) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
             DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
@@ -67,16 +85,21 @@ impl Listener {
         }
         let listener = std::os::unix::net::UnixListener::bind(&temporary)?;
         listener.set_nonblocking(true)?;
-        fs::set_permissions(&temporary, Permissions::from_mode(0o600))?;
+        if gid.is_some() {
+            std::os::unix::fs::lchown(&temporary, None, gid)?;
+        }
+        let mode = if gid.is_some() { 0o660 } else { 0o600 };
+        fs::set_permissions(&temporary, Permissions::from_mode(mode))?;
         fs::rename(&temporary, path)?;
-        Ok(Self(listener))
+        Ok(Self { socket: listener, admits_group: gid.is_some() })
     }
 }
 
-/// Accepts the connections of root and of this process's user.
+/// Accepts the connections of root and of this process's user, and those of a listener's group.
 #[derive(Debug)]
 pub struct Server {
     listener: UnixListener,
+    admits_group: bool,
     limits: ServerLimits,
     connection_slots: Arc<Semaphore>,
     busy_reply: Option<Frame>,
@@ -91,7 +114,8 @@ impl Server {
     /// Fails if the runtime's I/O driver rejects the socket.
     pub fn new(listener: Listener, limits: ServerLimits) -> io::Result<Self> {
         Ok(Self {
-            listener: UnixListener::from_std(listener.0)?,
+            listener: UnixListener::from_std(listener.socket)?,
+            admits_group: listener.admits_group,
             limits,
             connection_slots: Arc::new(Semaphore::new(limits.max_connections)),
             busy_reply: None,
@@ -141,11 +165,13 @@ impl Server {
                     continue;
                 }
             };
-            if !stream.peer_cred().is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid())) {
+            let is_admitted =
+                |peer: &UCred| self.admits_group || [0, geteuid().as_raw()].contains(&peer.uid());
+            let Some(peer) = stream.peer_cred().ok().filter(is_admitted) else {
                 tracing::warn!("a client of another user was refused");
                 refuse_client(stream, self.forbidden_reply.as_ref());
                 continue;
-            }
+            };
             let Some(slot) =
                 reserved.or_else(|| Arc::clone(&self.connection_slots).try_acquire_owned().ok())
             else {
@@ -154,7 +180,7 @@ impl Server {
             };
             let (reader, writer) = stream.into_split();
             let reader = FrameReader::new(reader);
-            return Connection { reader, writer, limits: self.limits, _slot: slot };
+            return Connection { reader, writer, peer, limits: self.limits, _slot: slot };
         }
     }
 
@@ -184,11 +210,17 @@ fn refuse_client(stream: UnixStream, reply: Option<&Frame>) {
 pub struct Connection {
     reader: FrameReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
+    peer: UCred,
     limits: ServerLimits,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Connection {
+    /// The client's process and user at the time of connecting, according to the kernel.
+    pub fn peer(&self) -> UCred {
+        self.peer
+    }
+
     /// Reads the next request, within the limits of size and time.
     ///
     /// # Errors

@@ -332,6 +332,7 @@ async fn accept_hello(
 ) -> Result<(), Refusal> {
     let mut recv = quic.accept_uni().await.map_err(|_| Refusal::ProtocolViolation)?;
     let (hello, decoder) = read_hello(&mut recv).await.ok_or(Refusal::ProtocolViolation)?;
+    state.refuse_clone(&peer.identity, &hello, quic.remote_address()).await?;
     let send = quic.open_uni().await.map_err(|_| Refusal::ProtocolViolation)?;
     let is_current_incarnation = hello.last_accepted.incarnation == state.incarnation;
     let origin = ConnectionOrigin {
@@ -349,6 +350,7 @@ async fn accept_hello(
         incarnation: state.incarnation,
         dial_seq: DialSeq(0),
         last_accepted: AcceptedDial { incarnation: IncarnationId(0), dial_seq: DialSeq(0) },
+        placement: super::Placement::default(),
     };
     state.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
     let streams = ConnectionIo { send, hello_reply: Some(reply), recv, decoder, frame_rx: queue };

@@ -163,6 +163,9 @@ fn report_dial_failure(state: &LinkState, spec: &PeerToDial, failure: &DialFailu
     if matches!(reason, Refusal::DuplicateConnection | Refusal::StandbyNode) {
         return;
     }
+    if reason == Refusal::ClonedMachine {
+        state.record_clone(&spec.identity, None, None);
+    }
     let is_stopped = reason == Refusal::Timeout && state.has_shut_down(&spec.identity);
     let (reason, by) = if is_stopped { (Refusal::Shutdown, RefusedBy::Peer) } else { (reason, by) };
     if by == RefusedBy::Local {

@@ -12,12 +12,13 @@
 
 use bytes::Bytes;
 
+use super::Placement;
 use crate::frame::encode_frame_header;
 use crate::identity::Name;
 use crate::limits::MAX_HELLO_BYTES;
 
 const HELLO_MAGIC: [u8; 4] = *b"TRCE";
-const HELLO_BODY_BYTES: usize = 4 + 4 * 8;
+const HELLO_BODY_BYTES: usize = 4 + 5 * 8;
 
 /// Chosen at random each time a link is bound, so that a peer can distinguish a restart from a
 /// reconnection.
@@ -41,6 +42,7 @@ pub(super) struct Hello {
     pub(super) incarnation: IncarnationId,
     pub(super) dial_seq: DialSeq,
     pub(super) last_accepted: AcceptedDial,
+    pub(super) placement: Placement,
 }
 
 impl Hello {
@@ -54,6 +56,7 @@ impl Hello {
             self.dial_seq.0,
             self.last_accepted.incarnation.0,
             self.last_accepted.dial_seq.0,
+            self.placement as u64,
         ] {
             out.extend(field.to_be_bytes());
         }
@@ -72,6 +75,11 @@ impl Hello {
             last_accepted: AcceptedDial {
                 incarnation: IncarnationId(field(2)?),
                 dial_seq: DialSeq(field(3)?),
+            },
+            placement: match field(4)? {
+                0 => Placement::Movable,
+                1 => Placement::Fixed,
+                _ => Placement::AwayFromHome,
             },
         })
     }
@@ -224,6 +232,7 @@ mod tests {
                     incarnation: IncarnationId(accepted_incarnation),
                     dial_seq: DialSeq(accepted_dial),
                 },
+                placement: Placement::Fixed,
             };
             let frame = hello.encode_frame();
             prop_assert_eq!(&frame[..4], &(HELLO_BODY_BYTES as u32).to_be_bytes());
@@ -239,6 +248,7 @@ mod tests {
             incarnation: IncarnationId(1),
             dial_seq: DialSeq(2),
             last_accepted: AcceptedDial { incarnation: IncarnationId(3), dial_seq: DialSeq(4) },
+            placement: Placement::AwayFromHome,
         };
         let frame = |len: usize| {
             [&encode_frame_header(len, FRAME_LIMIT).unwrap()[..], &vec![7; len]].concat()

@@ -23,6 +23,7 @@
 //!   wait.
 
 mod accept;
+mod clones;
 mod congestion;
 mod conn;
 pub(crate) mod crl_exchange;
@@ -47,6 +48,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+pub use self::clones::{CloneSighting, Placement};
 use crate::counters::{Counters, CountersSnapshot, TenantCountersSnapshot};
 use crate::error::{DisconnectReason, LinkError, Refusal, RefusedBy, SendError};
 use crate::frame::FRAME_HEADER_BYTES;

@@ -20,7 +20,7 @@ use super::conn::PeerConnection;
 use super::hello::{
     AcceptedDial, ConnectionToKeep, DialSeq, Hello, IncarnationId, choose_connection,
 };
-use super::{ConnId, LinkEvent, transport};
+use super::{CloneSighting, ConnId, LinkEvent, Placement, transport};
 use crate::counters::Counters;
 use crate::error::{DisconnectReason, Refusal};
 use crate::identity::{Identity, Name, Tenant};
@@ -46,6 +46,8 @@ pub(super) struct LinkState {
     pub(super) authorities: Mutex<HashMap<Tenant, Arc<Ca>>>,
     /// Members that the ledger of each tenant has removed.
     pub(super) removed_members: Mutex<HashMap<Tenant, Vec<Name>>>,
+    pub(super) placement: Mutex<Placement>,
+    pub(super) clone_sightings: Mutex<Vec<CloneSighting>>,
     pub(super) timers_by_tenant: Mutex<HashMap<Tenant, ConnectionTimers>>,
     /// Separate from `certificate_renewal_queue`, so that unauthenticated clients cannot block
     /// renewals.
@@ -130,6 +132,8 @@ impl LinkState {
             incarnation: IncarnationId(u64::from_be_bytes(incarnation).max(1)),
             authorities: Mutex::default(),
             removed_members: Mutex::default(),
+            placement: Mutex::default(),
+            clone_sightings: Mutex::default(),
             timers_by_tenant: Mutex::default(),
             join_queue: JoinConnectionLimiter::default(),
             certificate_renewal_queue: JoinConnectionLimiter::default(),
@@ -177,6 +181,10 @@ impl LinkState {
         local_name: &Name,
         conn: &Arc<PeerConnection>,
     ) -> Result<(), Refusal> {
+        if *lock(&self.placement) == Placement::AwayFromHome {
+            // `ClonedMachine` would tell a dialler that it is the clone itself.
+            return Err(Refusal::Other);
+        }
         let event_permit = self.event_tx.reserve().await.map_err(|_| Refusal::Shutdown)?;
         let peer = &conn.peer_cert.identity;
         let mut peers = lock(&self.peers);
@@ -357,6 +365,7 @@ impl LinkState {
             incarnation: self.incarnation,
             dial_seq: entry.last_dial_seq,
             last_accepted: entry.last_accepted_dial,
+            placement: *lock(&self.placement),
         })
     }
 }

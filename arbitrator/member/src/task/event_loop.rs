@@ -89,7 +89,7 @@ impl MemberTask {
                     Some(input) => WorkItem::Input(input),
                     None => break,
                 },
-                () = sleep_until(wake_at) => WorkItem::Input(TaskInput::Core(Input::Tick)),
+                () = sleep_until(wake_at) => WorkItem::Input(TaskInput::Core(Input::Tick.into())),
             };
             if shares_thread
                 && (work.may_hold_many_signatures()

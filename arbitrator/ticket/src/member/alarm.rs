@@ -21,6 +21,13 @@ pub enum Alarm {
         observed_counters: StoreProgress,
         reported_by: MemberName,
     },
+    /// A peer has called this store an older copy, without evidence that this member has signed.
+    #[error(
+        "{reported_by} falsely claims that this store has lost records; the claim has no effect, \
+         and that member is compromised or faulty; next: {} (docs/trust.md)",
+        Tierce::SitesRemove(reported_by)
+    )]
+    FalseAccusation { reported_by: MemberName },
     /// The cluster does not know this member's store, because the member is new or has lost its
     /// former store (R5a).
     #[error(

@@ -153,6 +153,9 @@ fn authorize_command(from: &MemberName, is_site: bool, command: &Command) -> Res
         Command::Data { op, .. } if op.origin_site().is_some_and(|site| site != from.as_str()) => {
             "report another site's copy"
         }
+        Command::RecordChange(record) if record.site != from.as_str() => {
+            "record a change for another site"
+        }
         _ => return Ok(()),
     };
     let remedy = remedy!("each site's agent speaks for its own site");

@@ -176,7 +176,9 @@ impl Member {
                 self.journal_progress.announced_durable_count
             };
             let age = StoreProgress { record_count, ..self.settings.store_age };
-            let envelope = Envelope { cluster, from: local_id, age, message: outgoing.message };
+            let age_signature = self.sign_store_counters(age);
+            let envelope =
+                Envelope { cluster, from: local_id, age, age_signature, message: outgoing.message };
             self.effects.push_back(Effect::Send {
                 to: outgoing.to,
                 lane: outgoing.lane,
@@ -208,11 +210,11 @@ impl Member {
         self.journal_progress.last_issued_write =
             PersistId(self.journal_progress.last_issued_write.0 + 1);
         for record in records {
-            let MemberRecord::ObservedStore { store, incarnation, .. } = record else { continue };
+            let MemberRecord::ObservedStore { store, progress } = record else { continue };
             for peer in self.peers.values_mut() {
                 if peer.last_hello.as_ref().is_some_and(|hello| hello.store == *store) {
                     peer.first_write_covering(
-                        *incarnation,
+                        progress.incarnation,
                         self.journal_progress.last_issued_write,
                     );
                 }
@@ -266,6 +268,9 @@ impl Member {
             MemberRecord::Identity { cluster: joined.cluster, member_id: joined.local_id },
             MemberRecord::MaxPromise(max_promise),
         ];
+        let ledger = &joined.ledger;
+        self.rollback_check
+            .retain_member_stores([ledger.configuration().0, ledger.committed_configuration().0]);
         records.extend(self.rollback_check.take_all_journal_records());
         records.extend(joined.promises.fence_votes().map(MemberRecord::Fence));
         let durable = joined.ledger.checkpoint_state();

@@ -31,7 +31,7 @@ use crate::ledger::{DurableLedger, LedgerRecord, Snapshot};
 use crate::limits;
 use crate::message::{Hello, Lane, Message, StoreVerdict};
 use crate::rules;
-use crate::signature::PublicKey;
+use crate::signature::{PublicKey, Signature};
 use crate::time::{ClockReadings, HolderTime, VoterTime};
 
 /// A larger difference from a peer's wall clock raises an alarm.
@@ -163,7 +163,7 @@ impl Member {
         from: &MemberName,
         cluster: ClusterId,
         id: MemberId,
-        record_count: u64,
+        signed_record_count: (u64, Signature),
         hello: &Hello,
     ) {
         if self.peers.len() > 4 * limits::MAX_VOTERS && !self.peers.contains_key(from) {
@@ -190,7 +190,7 @@ impl Member {
         }
         // Evaluate the store in every hello, even in a reply that needs no verdict, because this
         // also records the store's counters (R5b).
-        let reply = self.evaluate_peer_store(from, cluster, id, record_count, hello);
+        let reply = self.evaluate_peer_store(from, cluster, id, signed_record_count, hello);
         match hello.reply {
             None => {
                 let is_store_known = matches!(reply, StoreVerdict::Known);
@@ -211,12 +211,12 @@ impl Member {
             Some((_, StoreVerdict::Known)) => self.on_store_confirmed(now, from),
             // An `Outdated` verdict disables this store for good, so it is accepted only from a
             // member of the cluster, once there is one.
-            Some((_, StoreVerdict::Outdated { newest_age: observed_counters })) => {
+            Some((_, StoreVerdict::Outdated { evidence })) => {
                 let is_member = |joined: &JoinedState| {
                     joined.ledger.configuration().0.member_id(from).is_some()
                 };
                 if self.joined.as_ref().is_none_or(is_member) {
-                    self.on_rollback_detected(observed_counters, from.clone());
+                    self.handle_rollback_accusation(&evidence, from.clone());
                 }
             }
             Some((_, StoreVerdict::Unknown)) => {

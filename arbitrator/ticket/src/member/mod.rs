@@ -39,7 +39,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, CommandOutcome};
 use crate::configuration::{Configuration, Role};
-use crate::durable::{DurableState, InconsistentJournal, MemberRecord, StoreProgress};
+use crate::durable::{
+    DurableState, InconsistentJournal, MemberRecord, RollbackReport, StoreProgress,
+};
 use crate::entry::{EntryPayload, FenceTarget};
 use crate::failover::{FailoverContext, FailoverController, SiteIneligibility};
 use crate::holder::{Holder, HolderCommand};
@@ -96,6 +98,7 @@ pub struct MemberSettings {
     pub new_cluster_id: ClusterId,
 }
 
+#[allow(clippy::large_enum_variant)] // most inputs are messages, so a box would only cost time
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Input {
     /// A deadline from `poll_deadline` may have passed.
@@ -347,8 +350,7 @@ impl Member {
             progress: progress::ProgressMemory::default(),
             settings,
         };
-        let newer_counters =
-            durable.observed_stores.get(&member.settings.store).map(|(age, _)| *age);
+        let rollback = durable.rollback.clone();
         if durable.identity.is_some() {
             member.init_joined_state(durable, now)?;
             let is_sole_voter = member
@@ -357,9 +359,8 @@ impl Member {
                 .is_some_and(|joined| joined.ledger.configuration().0.voters.len() == 1);
             member.participation =
                 if is_sole_voter { Participation::Active } else { Participation::ConfirmingStore };
-            if let Some(observed_counters) = newer_counters {
-                let (local_counters, reported_by) =
-                    (member.settings.store_age, member.settings.name.clone());
+            if let Some(RollbackReport { observed_counters, reported_by }) = rollback {
+                let local_counters = member.settings.store_age;
                 member.take_out_of_service(Alarm::StoreRolledBack {
                     local_counters,
                     observed_counters,

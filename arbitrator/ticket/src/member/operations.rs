@@ -79,8 +79,13 @@ impl Member {
             Command::RecordTicket { name, site, update } if update.is_within_bounds() => {
                 Ok(vec![Op::RecordTicket { ticket: self.require_ticket(&name)?.id, site, update }])
             }
+            Command::RecordChange(record) if record.is_within_bounds() => {
+                Ok(vec![Op::RecordChange(record)])
+            }
             // The update exceeds its size limits, so followers would refuse to decode the entry.
-            Command::RecordSite { .. } | Command::RecordTicket { .. } => Err(build_refusal(
+            Command::RecordSite { .. }
+            | Command::RecordTicket { .. }
+            | Command::RecordChange(_) => Err(build_refusal(
                 RefusalCode::Invalid,
                 "the record is too long",
                 remedy!("shorten it"),

@@ -30,7 +30,7 @@ impl Member {
         if !rules::r19_may_respond(now.holder, self.active_until) {
             return;
         }
-        let Envelope { cluster, from: id, age, message } = envelope;
+        let Envelope { cluster, from: id, age, age_signature, message } = envelope;
         // If the sender has reopened its store since its last hello, drop its messages until a new
         // hello arrives (R5b). Their record counts cannot be tracked yet, so a later rollback of
         // that store would go unnoticed.
@@ -40,10 +40,17 @@ impl Member {
         if is_unannounced && !matches!(message, Message::Hello(_)) {
             return;
         }
-        self.observe_store_counters(now, from, id, age);
+        self.observe_store_counters(now, from, id, (age, age_signature));
         match message {
             Message::Hello(hello) => {
-                self.handle_hello(now, from, cluster, id, age.record_count, &hello);
+                self.handle_hello(
+                    now,
+                    from,
+                    cluster,
+                    id,
+                    (age.record_count, age_signature),
+                    &hello,
+                );
                 return self.renew_after_hello(now, from);
             }
             Message::Founding(founding) => return self.handle_founding(now, from, &founding),

@@ -4,6 +4,9 @@
 //! has. This member remembers both numbers. It writes them to disk no later than anything that
 //! depends on them. A store that comes back with smaller numbers is an older copy.
 //!
+//! The sender signs the numbers. A member believes that its store is an older copy only if the
+//! accuser shows that signature, so a lying peer cannot exclude it.
+//!
 //! After a start, this member asks the others to check its own store before it takes part. It
 //! writes nothing until then. Otherwise an older copy would grow with every start, until it passed
 //! for the newer one.
@@ -11,12 +14,13 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Effect, Member, Participation};
-use crate::configuration::MemberInfo;
-use crate::durable::{DurableState, MemberRecord, StoreProgress};
+use super::{Alarm, Effect, Member, MemberSettings, Participation};
+use crate::configuration::{Configuration, MemberInfo};
+use crate::durable::{DurableState, MemberRecord, RollbackReport, StoreProgress};
 use crate::ids::{ClusterId, Incarnation, MemberId, MemberName, StoreId};
 use crate::message::{Hello, StoreVerdict};
 use crate::rules;
+use crate::signature::{Signature, SignedProgress};
 use crate::time::{ClockReadings, VoterTime};
 
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +28,7 @@ struct ObservedStore {
     counters: StoreProgress,
     /// The peer's process that reported `counters`.
     incarnation: Incarnation,
+    signature: Signature,
     /// The value last written to the local journal. If `counters` differs, a new record is due.
     journaled_counters: StoreProgress,
 }
@@ -40,26 +45,23 @@ pub(super) struct StoreRollbackDetector {
     /// When all promises from before the restart have run out. From then on, one voter's
     /// confirmation of the local store is enough (R5c).
     old_promises_expire_at: VoterTime,
+    /// The local counters that were signed last. There are at most two.
+    signed_counters: Vec<SignedProgress>,
 }
 
 impl StoreRollbackDetector {
     pub(super) fn new(durable: &DurableState, now: VoterTime) -> Self {
-        let restore =
-            |(store, (counters, incarnation)): (&StoreId, &(StoreProgress, Incarnation))| {
-                (
-                    *store,
-                    ObservedStore {
-                        counters: *counters,
-                        incarnation: *incarnation,
-                        journaled_counters: *counters,
-                    },
-                )
-            };
+        let restore = |(store, progress): (&StoreId, &SignedProgress)| {
+            let SignedProgress { counters, incarnation, signature } = *progress;
+            let journaled_counters = counters;
+            (*store, ObservedStore { counters, incarnation, signature, journaled_counters })
+        };
         Self {
             observed_stores: durable.observed_stores.iter().map(restore).collect(),
             persist_counters_at: None,
             local_store_confirmed_by: BTreeSet::new(),
             old_promises_expire_at: now + durable.longest_promise_duration,
+            signed_counters: Vec::new(),
         }
     }
 
@@ -75,6 +77,13 @@ impl StoreRollbackDetector {
         self.observed_stores
             .get(&hello.store)
             .is_none_or(|s| s.counters.open_count <= hello.store_open_count)
+    }
+
+    /// Forgets the stores of removed members. Such a store is refused anyway, as an unknown one.
+    pub(super) fn retain_member_stores(&mut self, configurations: [&Configuration; 2]) {
+        self.observed_stores.retain(|store, _| {
+            configurations.iter().any(|c| c.members().any(|(_, member)| member.store == *store))
+        });
     }
 
     /// Returns a journal record for each observed store, and marks it as recorded.
@@ -97,7 +106,12 @@ impl StoreRollbackDetector {
 impl ObservedStore {
     fn take_journal_record(&mut self, store: StoreId) -> MemberRecord {
         self.journaled_counters = self.counters;
-        MemberRecord::ObservedStore { store, age: self.counters, incarnation: self.incarnation }
+        MemberRecord::ObservedStore { store, progress: self.signed_progress() }
+    }
+
+    fn signed_progress(&self) -> SignedProgress {
+        let Self { counters, incarnation, signature, .. } = *self;
+        SignedProgress { counters, incarnation, signature }
     }
 }
 
@@ -168,31 +182,54 @@ impl Member {
         }
     }
 
-    /// Takes this member out of service, because a peer has seen a newer copy of its store. The
-    /// finding is also written to the store (R5d), because that peer may be unreachable after the
-    /// next start.
-    pub(super) fn on_rollback_detected(
+    /// Signs the counters that a message reports. They change only with a write, so the last
+    /// signatures are reused.
+    pub(super) fn sign_store_counters(&mut self, counters: StoreProgress) -> Signature {
+        let cache = &mut self.rollback_check.signed_counters;
+        if let Some(signed) = cache.iter().find(|signed| signed.counters == counters) {
+            return signed.signature;
+        }
+        let signed =
+            SignedProgress::new(&*self.signing.scheme, counters, self.settings.incarnation);
+        // Messages report either the durable count or the issued one.
+        cache.retain(|old| {
+            old.counters.record_count == self.journal_progress.announced_durable_count
+                || old.counters.record_count == self.journal_progress.announced_issued_count
+        });
+        cache.push(signed);
+        signed.signature
+    }
+
+    /// Takes this member out of service if `evidence` proves that a newer copy of its store has
+    /// existed. The finding is also written to the store (R5d), because that peer may be
+    /// unreachable after the next start. A false accusation counts like silence.
+    pub(super) fn handle_rollback_accusation(
         &mut self,
-        observed_counters: StoreProgress,
+        evidence: &SignedProgress,
         reported_by: MemberName,
     ) {
+        let MemberSettings { store_age, incarnation, .. } = self.settings;
+        if !evidence.proves_rollback(&*self.signing.scheme, store_age, incarnation) {
+            let key = format!("accusation {reported_by}");
+            return self.raise_alarm_once(&key, Alarm::FalseAccusation { reported_by });
+        }
+        if matches!(self.participation, Participation::OutOfService(Alarm::StoreRolledBack { .. }))
+        {
+            return;
+        }
+        let observed_counters = evidence.counters;
         let local_counters = StoreProgress {
             record_count: self.journal_progress.announced_durable_count,
             ..self.settings.store_age
         };
-        let is_new = !matches!(
-            self.participation,
-            Participation::OutOfService(Alarm::StoreRolledBack { .. })
-        );
         self.take_out_of_service(Alarm::StoreRolledBack {
             local_counters,
             observed_counters,
-            reported_by,
+            reported_by: reported_by.clone(),
         });
-        if is_new && self.joined.is_some() && rules::r5d_persists_detected_rollback() {
-            let (store, incarnation) = (self.settings.store, self.settings.incarnation);
-            let records =
-                vec![MemberRecord::ObservedStore { store, age: observed_counters, incarnation }];
+        if self.joined.is_some() && rules::r5d_persists_detected_rollback() {
+            let report = RollbackReport { observed_counters, reported_by };
+            let records = vec![MemberRecord::RolledBack(report)];
             let id = self.track_pending_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
         }
@@ -211,7 +248,7 @@ impl Member {
         now: ClockReadings,
         from: &MemberName,
         id: MemberId,
-        claimed_counters: StoreProgress,
+        (claimed_counters, signature): (StoreProgress, Signature),
     ) {
         let Some(joined) = &self.joined else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.last_hello.as_ref()) else { return };
@@ -233,8 +270,9 @@ impl Member {
                 let same_process = s.counters.open_count == hello.store_open_count
                     && s.incarnation == hello.incarnation;
                 let has_grown = same_process && s.counters.record_count < record_count;
-                s.counters.record_count =
-                    if has_grown { record_count } else { s.counters.record_count };
+                if has_grown {
+                    (s.counters.record_count, s.signature) = (record_count, signature);
+                }
                 has_grown
             }
             Entry::Vacant(entry) if rules::r5b_tracks_newly_admitted_store() => {
@@ -242,6 +280,7 @@ impl Member {
                 entry.insert(ObservedStore {
                     counters,
                     incarnation: hello.incarnation,
+                    signature,
                     journaled_counters: StoreProgress::default(),
                 });
                 true
@@ -274,7 +313,7 @@ impl Member {
         from: &MemberName,
         cluster: ClusterId,
         id: MemberId,
-        record_count: u64,
+        (record_count, signature): (u64, Signature),
         hello: &Hello,
     ) -> StoreVerdict {
         let claimed_counters = StoreProgress { open_count: hello.store_open_count, record_count };
@@ -293,7 +332,7 @@ impl Member {
                 observed_counters: s.counters,
             };
             self.raise_alarm_once(&format!("older {from} {}", hello.incarnation), alarm);
-            return StoreVerdict::Outdated { newest_age: s.counters };
+            return StoreVerdict::Outdated { evidence: s.signed_progress() };
         }
         let Some(joined) = &self.joined else { return StoreVerdict::Unknown };
         // A member stays known until its removal is committed.
@@ -315,7 +354,12 @@ impl Member {
             let recorded_counters = StoreProgress::default();
             self.rollback_check.observed_stores.insert(
                 store,
-                ObservedStore { counters, incarnation, journaled_counters: recorded_counters },
+                ObservedStore {
+                    counters,
+                    incarnation,
+                    signature,
+                    journaled_counters: recorded_counters,
+                },
             );
             self.queue_changed_store_counters();
         }

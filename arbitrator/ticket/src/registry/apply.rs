@@ -50,13 +50,13 @@ impl Registry {
                 let t = self.ticket_mut(*ticket)?;
                 t.hold = Some(Hold::Operator(note.clone()));
                 t.push_history(entry, TicketChange::HeldInPlace(note.clone()));
-                Ok(RegistryEvent::HoldChanged { ticket: *ticket })
+                Ok(RegistryEvent::HoldChanged { ticket: *ticket, is_held: true })
             }
             Op::Resume { ticket } => {
                 let t = self.ticket_mut(*ticket)?;
                 t.hold.take().ok_or(SkipReason::NoHold)?;
                 t.push_history(entry, TicketChange::Resumed);
-                Ok(RegistryEvent::HoldChanged { ticket: *ticket })
+                Ok(RegistryEvent::HoldChanged { ticket: *ticket, is_held: false })
             }
             Op::ProposeTakeover { ticket, to, note } => {
                 let t = self.ticket_mut(*ticket)?;
@@ -70,6 +70,7 @@ impl Registry {
             Op::SetAttribute { scope, name, value } => {
                 self.set_attribute(scope, name, value.as_ref())
             }
+            Op::RecordChange(record) => self.append_to_trail(entry.index, record),
             Op::RecordSite { site, update } => self.update_site_record(site, update),
             Op::RecordTicket { ticket, site, update } => {
                 self.update_ticket_record(*ticket, site, update).and_then(|event| {
@@ -419,7 +420,7 @@ impl Registry {
             let t = self.ticket_mut(id)?;
             t.policy = policy.clone();
             t.push_history(entry, TicketChange::PolicyChanged);
-            return Ok(RegistryEvent::TicketSet { ticket: id });
+            return Ok(RegistryEvent::TicketSet { ticket: id, is_new: false });
         }
         if self.tickets.len() >= limits::MAX_TICKETS {
             return Err(SkipReason::TooManyTickets);
@@ -447,7 +448,7 @@ impl Registry {
         t.push_history(entry, TicketChange::Created);
         self.tickets.insert(id, Box::new(t));
         self.ticket_ids_by_name.insert(name.clone(), id);
-        Ok(RegistryEvent::TicketSet { ticket: id })
+        Ok(RegistryEvent::TicketSet { ticket: id, is_new: true })
     }
 
     fn remove_ticket(&mut self, ticket: TicketId) -> Result<RegistryEvent, SkipReason> {

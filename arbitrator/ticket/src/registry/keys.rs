@@ -176,6 +176,7 @@ impl Registry {
             | Op::ProposeTakeover { .. }
             | Op::SetAttribute { .. }
             | Op::RecordSite { .. }
+            | Op::RecordChange(_)
             | Op::RecordTicket { .. }
             | Op::DeclareSite { .. }
             | Op::Data { .. }

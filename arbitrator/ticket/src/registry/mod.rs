@@ -41,6 +41,7 @@ use crate::entry::{Entry, EntryPayload, Op};
 use crate::ids::{ConfigIndex, LogIndex, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
 use crate::signature::{SignatureScheme, SignedStatement};
+use crate::trail::TrailEntry;
 
 /// The replicated state machine on top of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,9 @@ pub struct Registry {
     /// Tickets under a forced revoke. Indexed because each renewal response lists them.
     revoking_tickets: BTreeSet<TicketId>,
     keyring: keys::Keyring,
+    /// The newest records of the audit trail, oldest first.
+    #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_TRAIL_ENTRIES }>")]
+    trail: Vec<TrailEntry>,
 }
 
 impl Registry {
@@ -81,6 +85,7 @@ impl Registry {
             watched_tickets: BTreeSet::new(),
             revoking_tickets: BTreeSet::new(),
             keyring,
+            trail: Vec::new(),
         }
     }
 
@@ -215,6 +220,9 @@ impl Registry {
             let removed = self.configuration.member_removed_by(configuration).cloned();
             self.configuration = configuration.clone();
             self.config_index = ConfigIndex(entry.index.0);
+            if removed.is_none() {
+                self.prune_removed_sites();
+            }
             events.push(RegistryEvent::ConfigurationChanged { index: self.config_index });
             events.extend(removed.map(|name| RegistryEvent::MemberRemoved { name }));
         } else if let EntryPayload::Batch(ops) = &entry.payload {

@@ -3,14 +3,47 @@
 use super::{Registry, RegistryEvent, SkipReason, Ticket};
 use crate::endpoints::EndpointReport;
 use crate::entry::ResolvedAttributeScope;
-use crate::ids::{MemberName, TicketId};
-use crate::limits::{MAX_EVACUATION_LOCKS, MAX_VOTERS};
+use crate::ids::{LogIndex, MemberName, TicketId};
+use crate::limits::{MAX_EVACUATION_LOCKS, MAX_TRAIL_ENTRIES, MAX_VOTERS};
 use crate::report::{Fault, SiteReport, SiteUpdate, StartReport, TicketRecord, TicketUpdate};
+use crate::trail::{ChangeRecord, TrailEntry};
 
 impl Registry {
     /// Returns the last report of a site. It is out of date if the site has no session.
     pub fn site_report(&self, site: &MemberName) -> Option<&SiteReport> {
         self.site(site)?.report.as_deref()
+    }
+
+    /// The newest records of the audit trail, oldest first.
+    pub fn trail(&self) -> &[TrailEntry] {
+        &self.trail
+    }
+
+    pub(super) fn append_to_trail(
+        &mut self,
+        index: LogIndex,
+        record: &ChangeRecord,
+    ) -> Result<RegistryEvent, SkipReason> {
+        if !record.is_within_bounds() {
+            return Err(SkipReason::ValueTooLong);
+        }
+        // A site repeats a record if it does not know whether the ledger has taken it.
+        if self.trail.iter().any(|entry| entry.record == *record) {
+            return Err(SkipReason::AlreadyRecorded);
+        }
+        if self.trail.len() >= MAX_TRAIL_ENTRIES {
+            self.trail.remove(0);
+        }
+        self.trail.push(TrailEntry { index, record: record.clone() });
+        Ok(RegistryEvent::ChangeRecorded(Box::new(record.clone())))
+    }
+
+    /// The records of removed sites go only when there are many, because a site that is admitted
+    /// again is removed first, and must keep its declared state and its attributes.
+    pub(super) fn prune_removed_sites(&mut self) {
+        if self.sites.len() > 2 * MAX_VOTERS {
+            self.sites.retain(|name, _| self.configuration.member_id(name).is_some());
+        }
     }
 
     pub(super) fn update_site_record(

@@ -17,6 +17,8 @@ pub enum SkipReason {
     NoSuchTicket(TicketId),
     #[error("a signed statement is not an operation")]
     BareStatement,
+    #[error("the audit trail has this record already")]
+    AlreadyRecorded,
 
     #[error("this incarnation has a session already")]
     SessionAlreadyOpen,

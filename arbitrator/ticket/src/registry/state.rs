@@ -18,6 +18,7 @@ use crate::ids::{
 use crate::limits;
 use crate::report::{SiteReport, TicketRecord};
 use crate::rules;
+use crate::trail::ChangeRecord;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -290,6 +291,7 @@ pub enum RegistryEvent {
     },
     TicketSet {
         ticket: TicketId,
+        is_new: bool,
     },
     TicketRemoved {
         ticket: TicketId,
@@ -297,6 +299,7 @@ pub enum RegistryEvent {
     },
     HoldChanged {
         ticket: TicketId,
+        is_held: bool,
     },
     Proposed {
         ticket: TicketId,
@@ -347,6 +350,7 @@ pub enum RegistryEvent {
     MemberRemoved {
         name: MemberName,
     },
+    ChangeRecorded(Box<ChangeRecord>),
 }
 
 /// The tickets that the applied entries may have changed. It lets callers update their own state
@@ -383,9 +387,9 @@ impl TouchedTickets {
             | RegistryEvent::HandoverCancelled { ticket, .. }
             | RegistryEvent::ForcedRevokeStarted { ticket, .. }
             | RegistryEvent::TicketLost { ticket, .. }
-            | RegistryEvent::TicketSet { ticket }
+            | RegistryEvent::TicketSet { ticket, .. }
             | RegistryEvent::TicketRemoved { ticket, .. }
-            | RegistryEvent::HoldChanged { ticket }
+            | RegistryEvent::HoldChanged { ticket, .. }
             | RegistryEvent::Proposed { ticket, .. }
             | RegistryEvent::StartCleared { ticket, .. }
             | RegistryEvent::RecordUpdated { scope: ResolvedAttributeScope::TicketAt(ticket, _) }
@@ -403,6 +407,7 @@ impl TouchedTickets {
             | RegistryEvent::MemberRemoved { .. }
             | RegistryEvent::Data { .. }
             | RegistryEvent::KeyAdded { .. }
+            | RegistryEvent::ChangeRecorded(_)
             | RegistryEvent::Forged { .. }
             | RegistryEvent::Skipped { .. } => {}
         }

@@ -173,3 +173,33 @@ fn records_are_bounded_survive_a_snapshot_and_vanish_when_cleared() {
     assert!(times.len() <= crate::limits::MAX_VOTERS);
     assert_eq!(Registry::from_bytes(&registry.to_bytes()), Ok(registry));
 }
+
+#[test]
+fn trail_keeps_the_newest_records_and_each_only_once() {
+    use crate::trail::ChangeRecord;
+    let (_, mut registry) = build_sample_history();
+    let record = |unix_ms| ChangeRecord { unix_ms, ..ChangeRecord::default() };
+    for n in 0..100 {
+        registry.append_to_trail(LogIndex(n), &record(n)).unwrap();
+    }
+    let repeated = registry.append_to_trail(LogIndex(100), &record(99));
+    assert_eq!(repeated, Err(SkipReason::AlreadyRecorded));
+    assert_eq!(registry.trail().len(), crate::limits::MAX_TRAIL_ENTRIES);
+    assert_eq!(registry.trail().last().unwrap().record, record(99));
+    assert_eq!(Registry::from_bytes(&registry.to_bytes()), Ok(registry));
+}
+
+#[test]
+fn records_of_removed_sites_do_not_accumulate() {
+    let (_, mut registry) = build_sample_history();
+    let paris: MemberName = parse_name("paris");
+    registry.sites.entry(paris.clone()).or_default();
+    for n in 0..100 {
+        registry.sites.entry(parse_name(&format!("gone{n}"))).or_default();
+        let payload = EntryPayload::Configuration(Box::new(registry.configuration().clone()));
+        let index = registry.last_applied().next();
+        registry.apply_trusted_entry(&Entry { index, raft_term: RaftTerm(1), wall_ms: 0, payload });
+    }
+    assert!(registry.sites.len() <= 2 * crate::limits::MAX_VOTERS);
+    assert!(registry.site(&paris).is_some());
+}

@@ -23,6 +23,7 @@ pub(crate) fn wrap_in_envelope(message: Message) -> Envelope {
         cluster: ClusterId([0xC1; 16]),
         from: MemberId(2),
         age: StoreProgress { open_count: 3, record_count: 77 },
+        age_signature: Signature::default(),
         message,
     }
 }

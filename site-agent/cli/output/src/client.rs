@@ -246,7 +246,11 @@ fn connect(path: &Path, timeout: Duration) -> Result<blocking::Client, Failure> 
                 ("no daemon runs there", next)
             }
             ErrorKind::PermissionDenied => {
-                ("access denied", remedy!("run the command as root or as the daemon's own user"))
+                let next = remedy!(
+                    "run the command as root or as the daemon's own user; the group tierce-status \
+                     may read the status"
+                );
+                ("access denied", next)
             }
             ErrorKind::WouldBlock | ErrorKind::TimedOut => (
                 "it does not accept connections; it may be frozen",

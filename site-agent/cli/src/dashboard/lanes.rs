@@ -203,6 +203,7 @@ mod tests {
     fn sample_decision(minute: u32, ticket: Option<&str>, holder: HolderChange) -> DecisionView {
         DecisionView {
             index: u64::from(minute),
+            change: None,
             decided_at: format!("2026-01-02T03:{minute:02}:00Z"),
             ticket: ticket.map(str::to_owned),
             description: String::new(),

@@ -63,6 +63,7 @@ fn sample_decision(
     let at = format!("2026-01-02T03:{minute:02}:00Z");
     DecisionView {
         index,
+        change: None,
         decided_at: at,
         ticket: Some(owned("web")),
         description: owned(description),

@@ -257,6 +257,7 @@ fn sample_status(tickets: usize) -> StatusView {
 fn sample_history(tickets: usize) -> Vec<DecisionView> {
     let decision = |index: u64, at: String, ticket: usize, what: String, holder| DecisionView {
         index,
+        change: None,
         decided_at: at,
         ticket: Some(if ticket == 0 { "web".to_owned() } else { format!("shop-{ticket:04}") }),
         description: what,

@@ -29,3 +29,4 @@ mod sbd;
 mod setup;
 mod status_accuracy;
 mod support;
+mod trail;

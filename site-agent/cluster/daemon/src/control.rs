@@ -23,6 +23,7 @@ use crate::request::{
 };
 pub use crate::settings::DEFAULT_CONTROL_SOCKET;
 use crate::settings::NodeSettings;
+use crate::trail::node::PendingRecord;
 use crate::view::{FenceTestResult, FencingView, MembershipView};
 
 /// How long a client waits for a response. It exceeds the node's `CONTROL_REQUEST_TIMEOUT`, so that
@@ -153,6 +154,7 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         }
     };
     let handle = &handle;
+    let record = PendingRecord::begin(handle, &request, connection.peer()).await;
     // This is a macro, because each request has a different response type and so needs its own call
     // of `respond`.
     macro_rules! dispatch {
@@ -160,9 +162,13 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
             match request {
                 Request::AttachAgent(_) => serve_agent(handle, &mut connection).await,
                 $(Request::$variant(call) => {
-                    connection
-                        .respond(call, |$call| with_request_timeout(async move { $handler.await }))
-                        .await
+                    connection.respond(call, |$call| async move {
+                        let result = with_request_timeout(async move { $handler.await }).await;
+                        if let Some(record) = record {
+                            record.finish(result.as_ref().err());
+                        }
+                        result
+                    }).await
                 })+
             }
         };

@@ -93,6 +93,7 @@ pub enum NodeCommand {
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(crate) command_tx: mpsc::Sender<NodeCommand>,
+    pub(crate) trail: crate::trail::Spool,
 }
 
 impl NodeHandle {

@@ -48,6 +48,7 @@ pub mod repairs;
 pub mod request;
 pub mod settings;
 pub mod store;
+pub mod trail;
 pub mod view;
 
 mod actions;

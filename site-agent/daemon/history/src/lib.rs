@@ -393,6 +393,33 @@ impl HistoryIndex {
         Ok(rows)
     }
 
+    /// If the rows exceed a limit, deletes the oldest until a tenth of both limits is free. Returns
+    /// the number of deleted rows. Reads all rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an I/O operation fails or the database is damaged.
+    pub fn prune(&self, max_rows: usize, max_bytes: usize) -> Result<usize, IndexError> {
+        let rows = || self.db.range(HistoryKey { log_index: 0, row_number: 0 }.to_bytes()..);
+        let (mut count, mut bytes) = (0, 0);
+        for row in rows() {
+            (count, bytes) = (count + 1, bytes + self.convert_sled_result(row)?.1.len());
+        }
+        if count <= max_rows && bytes <= max_bytes {
+            return Ok(0);
+        }
+        let mut deleted = 0;
+        for row in rows() {
+            if count - deleted <= max_rows / 10 * 9 && bytes <= max_bytes / 10 * 9 {
+                break;
+            }
+            let (key, value) = self.convert_sled_result(row)?;
+            self.convert_sled_result(self.db.remove(key))?;
+            (deleted, bytes) = (deleted + 1, bytes - value.len());
+        }
+        Ok(deleted)
+    }
+
     /// Returns the log index of the last inserted entry, or zero if a rebuild has yet to begin.
     ///
     /// # Errors

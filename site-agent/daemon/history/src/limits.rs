@@ -13,3 +13,8 @@ pub const CACHE_BYTES: u64 = 256 * 1024;
 pub const MAX_ROW_BYTES: usize = 64 * 1024;
 
 pub const MAX_ROWS_PER_QUERY: usize = 10_000;
+
+/// The index keeps this many rows, unless they exceed `MAX_TOTAL_ROW_BYTES`.
+pub const MAX_ROWS: usize = 100_000;
+
+pub const MAX_TOTAL_ROW_BYTES: usize = 32 * 1024 * 1024;

@@ -231,3 +231,17 @@ fn unknown_format_is_rejected_without_changing_files() {
     assert!(matches!(HistoryIndex::open(dir.path()), Err(IndexError::UnknownFormat { .. })));
     assert_eq!(read_files_recursively(dir.path()), before);
 }
+
+#[test]
+fn pruning_deletes_only_the_oldest_rows_beyond_a_limit() {
+    let dir = tempdir_on_disk();
+    let index = HistoryIndex::open(dir.path()).unwrap().index;
+    for n in 1..=150 {
+        index.insert_entry(n, &[vec![7; 100]]).unwrap();
+    }
+    let oldest = || index.newest_rows(None, 1_000).unwrap().last().unwrap().0.log_index;
+    assert_eq!((index.prune(150, 15_000).unwrap(), oldest()), (0, 1));
+    assert_eq!((index.prune(100, 15_000).unwrap(), oldest()), (60, 61));
+    assert_eq!((index.prune(100, 1_000).unwrap(), oldest()), (81, 142));
+    assert_eq!(index.last_applied_index().unwrap(), 150);
+}

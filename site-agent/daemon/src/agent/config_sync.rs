@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tierce_api::control::Caller;
 use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
 use tierce_executor::protection::ProtectionAssessment;
@@ -127,8 +128,19 @@ impl Agent {
         });
     }
 
+    /// Reloads, and enters what has changed into the audit trail. `caller` is `None` for a signal.
+    pub(super) async fn reload_and_record(
+        &mut self,
+        caller: Option<Caller>,
+    ) -> Result<String, ReloadError> {
+        let old = self.shared.config();
+        let result = self.reload_config().await;
+        crate::trail::record_reload(&self.shared, old, caller);
+        result
+    }
+
     /// Applies the configuration file and returns a summary for the operator.
-    pub(super) async fn reload_config(&mut self) -> Result<String, ReloadError> {
+    async fn reload_config(&mut self) -> Result<String, ReloadError> {
         let (new, route_backends) =
             self.renew_while(load_config(self.shared.config_path.clone())).await?;
         let old = self.shared.config();

@@ -87,7 +87,7 @@ impl Agent {
             {
                 self.schedule_runner_sync();
             }
-            RegistryEvent::TicketSet { ticket } => {
+            RegistryEvent::TicketSet { ticket, .. } => {
                 self.resolve_ticket_name(*ticket).await;
                 self.schedule_runner_sync();
                 self.is_config_sync_due = true;
@@ -97,7 +97,7 @@ impl Agent {
             | RegistryEvent::HandoverStarted { ticket, .. }
             | RegistryEvent::HandoverCancelled { ticket, .. }
             | RegistryEvent::ForcedRevokeStarted { ticket, .. }
-            | RegistryEvent::HoldChanged { ticket }
+            | RegistryEvent::HoldChanged { ticket, .. }
             | RegistryEvent::Proposed { ticket, .. } => {
                 let name = self.resolve_ticket_name(*ticket).await;
                 if let RegistryEvent::Proposed { to, mode, .. } = event

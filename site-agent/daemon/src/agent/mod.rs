@@ -254,6 +254,9 @@ async fn run_in_role(
         startup::require_site_certificate(&config)?;
     }
     let active_config = SharedConfig::new(config.clone());
+    crate::trail::spawn_delivery(active_config.clone())
+        .and_then(|()| crate::control::readers::spawn(active_config.clone()))
+        .map_err(StartError::io("cannot start a thread"))?;
     let activation = match backend.agent_role() {
         AgentRole::Elected(socket) => {
             copies::node::start_copy_host(&active_config, socket)?;
@@ -377,7 +380,7 @@ impl Agent {
                     }
                     SignalAction::Terminate => self.start_graceful_shutdown(),
                     SignalAction::Restart(action) => return ShutdownKind::Restart(action),
-                    SignalAction::Reload => match self.reload_config().await {
+                    SignalAction::Reload => match self.reload_and_record(None).await {
                         Ok(text) => tracing::info!("{text}"),
                         Err(reason) => self.shared.raise_alarm(format!("the reload was refused: \
                              {reason}")),
@@ -397,8 +400,8 @@ impl Agent {
                     None => return ShutdownKind::Fatal("the runner has ended".to_owned()),
                 },
                 Some(request) = self.loop_requests.recv() => match request {
-                    MainLoopRequest::ReloadConfig(reply) => {
-                        let _ = reply.send(self.reload_config().await);
+                    MainLoopRequest::ReloadConfig(caller, reply) => {
+                        let _ = reply.send(self.reload_and_record(caller).await);
                     }
                     MainLoopRequest::Shutdown { release_tickets: release, reply } => {
                         let _ = reply.send(());

@@ -174,6 +174,10 @@ impl Agent {
         match event {
             RunnerEvent::Alive => {
                 self.detect_stall();
+                // A clone of a site that is the only voter could otherwise give itself a lease.
+                if self.shared.host.link().placement() == tierce_link::Placement::AwayFromHome {
+                    return;
+                }
                 // Dropping the signal on a full queue is safe: without it, the member stops
                 // renewing the lease (R15).
                 let _ = self.shared.member.try_send_core_input(Input::Healthy);

@@ -260,6 +260,11 @@ pub(super) async fn start_agent(
         Some(activation) => activation.previous_deadline,
         None => LeaseDeadlineFile::open(&config.runtime_dir()).1,
     };
+    // The nodes of a site take turns, and their ring knows each of them by its address.
+    let has_one_machine = activation.is_none();
+    if has_one_machine {
+        host.link().set_placement(crate::clones::placement_at_start(&config));
+    }
     let mut active_role = None;
     let (member, member_events) = if let Some(activation) = activation {
         let (journal, bridge) = activation.split();
@@ -297,6 +302,10 @@ pub(super) async fn start_agent(
         history,
         requests,
     ));
+    if has_one_machine {
+        crate::clones::spawn_address_monitor(&shared)
+            .map_err(StartError::io("cannot start a thread"))?;
+    }
     crate::alerts::configure_hooks(&shared);
     tokio::spawn(crate::alerts::poll_and_alert_on_changes(shared.clone()));
     tokio::spawn(control::serve(listener, shared.clone()));

@@ -59,6 +59,7 @@ pub(super) fn event_for_decision(
             DataEvent::Reported => return None,
         },
         RegistryEvent::KeyAdded { .. }
+        | RegistryEvent::ChangeRecorded(_)
         | RegistryEvent::AttributeSet { .. }
         | RegistryEvent::RecordUpdated { .. }
         | RegistryEvent::Lapsed { .. }

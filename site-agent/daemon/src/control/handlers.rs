@@ -3,6 +3,7 @@
 mod agent;
 mod authority;
 pub(super) mod data;
+mod handover;
 mod measure;
 mod protection;
 mod remove_member;
@@ -14,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_api::control::{
-    AlertHookView, CommandSuccess, ControlOp, CopyFacts, DecisionView, PlanView, PolicyView, Reply,
-    StatusView, TicketView,
+    AlertHookView, Caller, CommandSuccess, ControlOp, CopyFacts, DecisionView, PlanView,
+    PolicyView, Reply, StatusView, TicketView,
 };
 use tierce_api::headroom::LinkMeasurement;
 use tierce_api::query::{
@@ -28,19 +29,16 @@ use tierce_ticket::command::{AttributeScope, Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Proof, SiteState, TicketPolicy};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
-use tierce_ticket::registry::Ownership;
-use tierce_ticket::registry::Ticket;
 use tierce_ticket::report::{SiteUpdate, TicketUpdate};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::response::{
     self, RequestError, error_view, exit_code, inspect_hint, outcome_to_error, usage_error,
 };
 use super::wait::{CommandGoal, wait_for_goal};
-use crate::capabilities;
 use crate::format::saturating_millis;
-use crate::limits::{FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL};
+use crate::limits::MIN_HEALTH_PUBLISH_INTERVAL;
 use crate::limits::{MAX_HISTORY_RESULTS, PROGRESS_MESSAGE_INTERVAL, TICKET_CREATION_TIMEOUT};
 use crate::shared::AgentContext;
 use crate::snapshot::{EligibilityScope, MemberSnapshot};
@@ -51,15 +49,22 @@ type HandlerResult<T = CommandSuccess> = Result<T, RequestError>;
 pub(super) async fn handle_request(
     shared: &Arc<AgentContext>,
     request: ControlOp,
+    caller: Option<Caller>,
     progress: mpsc::Sender<Reply>,
+    is_committed: watch::Sender<bool>,
 ) -> Reply {
-    let context = RequestContext { shared, progress, started_at: Instant::now() };
+    let context =
+        RequestContext { shared, caller, progress, is_committed, started_at: Instant::now() };
     response::into_reply(dispatch(&context, request).await)
 }
 
 struct RequestContext<'a> {
     shared: &'a Arc<AgentContext>,
+    /// Set for a reload.
+    caller: Option<Caller>,
     progress: mpsc::Sender<Reply>,
+    /// Becomes true when the ledger has decided the request, which may still fail later.
+    is_committed: watch::Sender<bool>,
     started_at: Instant,
 }
 
@@ -154,6 +159,7 @@ impl Handler for RequestContext<'_> {
                 self.local_revoke(parse_name(&ticket)?, wait_ms).await
             }
             ControlOp::Dump { reason } => self.dump_flight_recorder(reason).await,
+            ControlOp::RecordChange { record } => self.record_change(*record).await,
             ControlOp::Reload => self.reload_config().await,
             ControlOp::Restart { mode } => self.restart_agent(mode).await,
             ControlOp::Stop { release } => self.stop_agent(release).await,
@@ -297,6 +303,8 @@ impl RequestContext<'_> {
         command: Command,
         ticket: Option<&str>,
     ) -> Result<(LogIndex, Option<Term>), RequestError> {
+        // These also serve as preparations for other commands.
+        let is_decisive = !matches!(command, Command::Read | Command::Data { .. });
         let outcome = self.shared.member.execute_command(command);
         tokio::pin!(outcome);
         let mut ticker = tokio::time::interval_at(
@@ -316,7 +324,10 @@ impl RequestContext<'_> {
             }
         };
         match (outcome_to_error(&outcome, ticket), outcome) {
-            (None, CommandOutcome::Done { index, term }) => Ok((index, term)),
+            (None, CommandOutcome::Done { index, term }) => {
+                self.is_committed.send_modify(|is_committed| *is_committed |= is_decisive);
+                Ok((index, term))
+            }
             (Some(e), _) => Err(e.into()),
             (None, _) => Err(response::member_stopped_error()),
         }
@@ -336,189 +347,6 @@ impl RequestContext<'_> {
     ) -> HandlerResult {
         let (index, term) = self.submit_command(command, ticket).await?;
         Ok(self.success_reply(text, index, term))
-    }
-
-    async fn grant_ticket(&self, name: TicketName, to: MemberName, wait_ms: u64) -> HandlerResult {
-        self.wait_for_copy_reports(&name, &to).await;
-        self.reject_site_without_resources(&name, &to).await?;
-        self.wait_for_stray_resources_to_stop(&name, &to, wait_ms).await?;
-        let risk = self.describe_grant_risk(&name, &to).await;
-        let command = Command::Grant { name: name.clone(), to: to.clone() };
-        let index = match self.submit_command(command, Some(name.as_str())).await {
-            Ok((index, _)) => index,
-            // A refusal is no error if `to` already holds the ticket. That can even be this
-            // command's own work: after a leader change it is resent, and the duplicate is refused.
-            Err(refused) => match self.current_holder(&name).await {
-                Some((site, term)) if site == to => term.index(),
-                _ => return Err(refused),
-            },
-        };
-        let mut done = self
-            .wait_for_goal(&name, CommandGoal::Running { site: to, command_index: index }, wait_ms)
-            .await?;
-        done.text.extend(risk.map(|risk| format!("; {risk}")));
-        Ok(done)
-    }
-
-    /// Refuses a grant to a site that has no resource for the ticket, if another site has one.
-    async fn reject_site_without_resources(
-        &self,
-        name: &TicketName,
-        to: &MemberName,
-    ) -> Result<(), RequestError> {
-        loop {
-            let (lookup_name, site) = (name.clone(), to.clone());
-            let read = self.shared.member.inspect(move |m, _| {
-                capabilities::missing_resource_reason(
-                    m.registry()?,
-                    m.registry()?.ticket_by_name(&lookup_name)?,
-                    &site,
-                )
-            });
-            let Some(reason) = read.await.flatten() else { return Ok(()) };
-            // Wait two ticks before refusing, because the site may have new resources that it has
-            // not published yet.
-            if self.started_at.elapsed() >= 2 * HOUSEKEEPING_INTERVAL {
-                let (message, inspect) = (
-                    format!("{to} cannot run {name}: {reason}"),
-                    response::inspect_hint(Some(name.as_str())),
-                );
-                let next = remedy!("at {to}: add the resources to agent.toml, or to the CIB");
-                return Err(response::error_view(
-                    exit_code::NOT_NOW,
-                    message,
-                    "nothing has changed",
-                    inspect,
-                    next,
-                )
-                .into());
-            }
-            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
-        }
-    }
-
-    /// Refuses a move or a revoke that the sites' reports show to be blocked, so that the service
-    /// is not stopped for nothing. The fault may have been repaired since the last report, so this
-    /// first waits briefly for a newer one.
-    async fn reject_blocked_handover(
-        &self,
-        name: &TicketName,
-        to: Option<&MemberName>,
-        wait_ms: u64,
-    ) -> Result<(), RequestError> {
-        let timeout = FAULT_WITHDRAWAL_TIMEOUT.min(Duration::from_millis(wait_ms));
-        let mut announced = false;
-        loop {
-            let state = self.capture_snapshot(EligibilityScope::None).await?;
-            let ticket = state.member_state.ticket(name.as_str());
-            if let Some(Ownership::Held { site, handover: Some(_), .. }) =
-                ticket.map(|t| &t.ownership)
-                && to == Some(site)
-            {
-                let (message, hint) =
-                    (format!("{site} is still stopping {name}"), inspect_hint(Some(name.as_str())));
-                let next = remedy!("use cancel-move: {site} then starts it again after that stop");
-                return Err(error_view(
-                    exit_code::NOT_NOW,
-                    message,
-                    "nothing has changed",
-                    hint,
-                    next,
-                )
-                .into());
-            }
-            let mut obstacle = ticket.and_then(|t| state.handover_obstacle(t, to));
-            // Also ask the local cluster directly, because this site's published report may not
-            // show a maintenance that has just started.
-            if obstacle.is_none()
-                && to != Some(&self.shared.member_name)
-                && self.shared.runner.backend().has_running_unmanaged_resource(name.as_str()).await
-            {
-                obstacle = Some(capabilities::unmanaged_resource_finding(&self.shared.member_name));
-            }
-            let Some(reason) = obstacle else {
-                return Ok(());
-            };
-            if self.started_at.elapsed() >= timeout {
-                let next = match to {
-                    Some(to) => format!("or: {}", Tierce::TicketsMoveForce(&name, &to)),
-                    None => format!("or at the holder: {}", Tierce::TicketsRevokeForce(&name)),
-                };
-                let (hint, next) = (
-                    inspect_hint(Some(name.as_str())),
-                    remedy!("remove the cause ({}), {next}", reason.remedy),
-                );
-                return Err(error_view(
-                    exit_code::NOT_NOW,
-                    reason.text,
-                    "nothing has changed",
-                    hint,
-                    next,
-                )
-                .into());
-            }
-            if !std::mem::replace(&mut announced, true) {
-                let limit = crate::format::format_duration(timeout);
-                let text = format!("waiting up to {limit} for a newer report: {}", reason.text);
-                let _ = self.progress.send(Reply::Progress { text }).await;
-            }
-            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
-        }
-    }
-
-    async fn current_holder(&self, name: &TicketName) -> Option<(MemberName, Term)> {
-        let lookup_name = name.clone();
-        let read = self.shared.member.inspect(move |m, _| {
-            let t = m.registry().and_then(|registry| registry.ticket_by_name(&lookup_name));
-            t.and_then(Ticket::holder).map(|grant| (grant.site.clone(), grant.term))
-        });
-        read.await.flatten()
-    }
-
-    async fn move_ticket(
-        &self,
-        name: TicketName,
-        to: MemberName,
-        note: String,
-        wait_ms: u64,
-    ) -> HandlerResult {
-        let move_started_at = Instant::now();
-        let command = Command::Move { name: name.clone(), to: to.clone(), note };
-        let from = self.current_holder(&name).await;
-        let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
-        let done = self
-            .wait_for_goal(
-                &name,
-                CommandGoal::Running { site: to.clone(), command_index: index },
-                wait_ms,
-            )
-            .await?;
-        // Record the move's duration in the ledger, so that it survives restarts and every site can
-        // use it to predict the next move.
-        if let Some((from, _)) = from {
-            let moved =
-                TicketUpdate::Moved { to, took_ms: saturating_millis(move_started_at.elapsed()) };
-            let record = Command::from_ticket_update(&name, &from, moved);
-            let member = self.shared.member.clone();
-            tokio::spawn(async move { member.execute_command(record).await });
-        }
-        Ok(done)
-    }
-
-    async fn revoke_and_wait(
-        &self,
-        command: Command,
-        name: TicketName,
-        wait_ms: u64,
-    ) -> HandlerResult {
-        let term = self.current_holder(&name).await.map(|(_, term)| term);
-        let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
-        self.wait_for_goal(
-            &name,
-            CommandGoal::Released { revoked_term: term, command_index: index },
-            wait_ms,
-        )
-        .await
     }
 
     async fn wait_for_goal(

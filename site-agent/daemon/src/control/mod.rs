@@ -3,9 +3,11 @@
 //! The socket has mode 0600. It admits only root and the agent's own user, by the peer credentials
 //! from the kernel, because whoever may move a service has full control of it. The number of
 //! clients is bounded, and so are the size and duration of a request. The agent does not wait for a
-//! client that disconnects.
+//! client that disconnects. Other users can only read, on the socket of `readers`.
 
 mod handlers;
+pub(crate) mod readers;
+mod recording;
 pub(crate) mod relay;
 pub(crate) mod response;
 pub(crate) mod restart;
@@ -14,7 +16,7 @@ mod wait;
 use std::path::Path;
 use std::sync::Arc;
 
-use tierce_api::control::{API_VERSION, ControlOp, ErrorView, Reply, Request};
+use tierce_api::control::{API_VERSION, Caller, ControlOp, ErrorView, Reply, Request};
 use tierce_remedy::remedy;
 use tierce_rpc::{Connection, FrameError, Server, ServerLimits};
 
@@ -55,7 +57,7 @@ pub(crate) async fn refuse_all_requests(server: Server, refusal: ErrorView) {
         let mut refusal = refusal.clone();
         async move {
             let Some(request) = receive_request(&mut connection).await else { return };
-            if matches!(request, ControlOp::Status { .. }) {
+            if matches!(request.operation, ControlOp::Status { .. }) {
                 refusal.exit_code = exit_code::OUTCOME_UNKNOWN;
             }
             let _ = connection.send(Reply::Error(refusal)).await;
@@ -68,18 +70,39 @@ pub(crate) async fn refuse_all_requests(server: Server, refusal: ErrorView) {
 /// ledger has already accepted stays in force.
 async fn handle_connection(mut connection: Connection, shared: Arc<AgentContext>) {
     let Some(request) = receive_request(&mut connection).await else { return };
-    let _ = connection
-        .respond_with_progress(|progress| handlers::handle_request(&shared, request, progress))
-        .await;
+    let (request, caller) = identify_caller(&connection, request).await;
+    let handler = |progress| recording::handle_and_record(&shared, request, caller, progress);
+    let _ = connection.respond_with_progress(handler).await;
+}
+
+/// The agent connects to its own socket to pass on the requests of other nodes.
+fn is_from_this_process(connection: &Connection) -> bool {
+    connection.peer().pid() == Some(std::process::id().cast_signed())
+}
+
+/// The caller is `None` if the audit trail does not record such a request.
+async fn identify_caller(connection: &Connection, request: Request) -> (ControlOp, Option<Caller>) {
+    let caller = match request.forwarded_for {
+        _ if !crate::trail::is_recorded(&request.operation) => None,
+        Some(caller) if is_from_this_process(connection) => Some(caller),
+        _ => Some(tierce_cluster::trail::identify_caller(connection.peer()).await),
+    };
+    (request.operation, caller)
 }
 
 /// Returns `None` if the connection fails, or after replying to an invalid request.
-async fn receive_request(connection: &mut Connection) -> Option<ControlOp> {
+async fn receive_request(connection: &mut Connection) -> Option<Request> {
     let received = connection.receive().await;
     if matches!(received, Err(FrameError::Closed | FrameError::TimedOut | FrameError::Io(_))) {
         return None;
     }
-    match validate_request(received) {
+    let request = validate_request(received).and_then(|request| match request.operation {
+        ControlOp::RecordChange { .. } if !is_from_this_process(connection) => {
+            Err(response::usage_error("only the agent writes the audit trail"))
+        }
+        _ => Ok(request),
+    });
+    match request {
         Ok(request) => Some(request),
         Err(e) => {
             let _ = connection.send(Reply::Error(*e.0)).await;
@@ -88,7 +111,7 @@ async fn receive_request(connection: &mut Connection) -> Option<ControlOp> {
     }
 }
 
-fn validate_request(received: Result<Request, FrameError>) -> Result<ControlOp, RequestError> {
+fn validate_request(received: Result<Request, FrameError>) -> Result<Request, RequestError> {
     let request = received.map_err(|error| {
         response::usage_error(match error {
             FrameError::Truncated | FrameError::TooLong(_) => {
@@ -101,7 +124,7 @@ fn validate_request(received: Result<Request, FrameError>) -> Result<ControlOp, 
         let version = request.api_version.chars().take(40).collect::<String>();
         return Err(response::usage_error(format!("apiVersion {version:?} is not {API_VERSION}")));
     }
-    Ok(request.operation)
+    Ok(request)
 }
 
 #[cfg(test)]
@@ -110,7 +133,7 @@ mod tests {
 
     async fn parse_request(line: &[u8]) -> Result<ControlOp, RequestError> {
         let frame = tierce_rpc::FrameReader::new(line).read(MAX_CONTROL_REQUEST_BYTES).await;
-        validate_request(frame.and_then(|frame| frame.decode()))
+        validate_request(frame.and_then(|frame| frame.decode())).map(|request| request.operation)
     }
 
     #[tokio::test]

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::sys::signal::{Signal, raise};
-use tierce_api::control::{CommandSuccess, ControlOp, MAX_LINE_BYTES, Reply, Request};
+use tierce_api::control::{
+    Caller, ChangeRecord, CommandSuccess, ControlOp, MAX_LINE_BYTES, Reply, Request,
+};
 use tierce_config::Config;
 use tierce_link::relay::{RelayConnection, RelayError};
 use tierce_remedy::{Remedy, Tierce, remedy};
@@ -21,6 +23,7 @@ use crate::background_write::write_in_background;
 use crate::limits::{
     INTRA_SITE_RECONNECT_DELAY, LAST_ACTIVE_NODE_CONNECT_TIMEOUT, RELAY_CONNECT_TIMEOUT,
 };
+use crate::trail;
 
 struct RelayServer {
     backend: Arc<dyn SiteBackend>,
@@ -72,6 +75,16 @@ async fn handle_connection(
     site: Arc<RelayServer>,
 ) -> std::io::Result<()> {
     let Some(request) = receive_request(&mut connection).await else { return Ok(()) };
+    let (request, caller) = super::identify_caller(&connection, request).await;
+    let record = caller.clone().map(|caller| trail::describe_request(&request, caller));
+    // The active agent records the requests that it gets. These two stay on this node.
+    if let (Some(mut record), ControlOp::Restart { .. }, _)
+    | (Some(mut record), ControlOp::Rejoin { .. }, AgentRole::Elected(_)) =
+        (record.clone(), &request, site.backend.agent_role())
+    {
+        record.action.insert_str(0, "request ");
+        trail::store_for_delivery(&site.config, record).await;
+    }
     let (backend, config) = (&*site.backend, &site.config);
     let config_path = &site.config_path;
     match (&request, backend.agent_role()) {
@@ -81,7 +94,7 @@ async fn handle_connection(
             connection.send(response::into_reply(result.map(Reply::Done))).await
         }
         (ControlOp::Reload, AgentRole::Elected(_)) => {
-            connection.send(site.reload_config(config_path).await).await
+            connection.send(site.reload_config(config_path, record.unwrap_or_default()).await).await
         }
         // A rejoin is not forwarded, because each node manages its own copy.
         (ControlOp::Rejoin { name, how: method }, AgentRole::Elected(_)) => {
@@ -94,7 +107,7 @@ async fn handle_connection(
             };
             connection.respond_with_progress(handler).await
         }
-        _ => match site.forward_request(&request, &mut connection).await {
+        _ => match site.forward_request(&request, caller, &mut connection).await {
             Some(refusal) => connection.send(refusal).await,
             None => Ok(()),
         },
@@ -103,20 +116,28 @@ async fn handle_connection(
 
 impl RelayServer {
     /// Reloads the node, then raises SIGHUP so that the rest of this agent reloads too.
-    async fn reload_config(&self, config_path: &Path) -> Reply {
+    async fn reload_config(&self, config_path: &Path, record: ChangeRecord) -> Reply {
         let started_at = Instant::now();
-        if let Err(reason) = reload_standby_config(&*self.backend, &self.config, config_path).await
-        {
-            let (effect, next) =
-                ("the old settings stay", remedy!("correct the file, and reload again"));
-            return Reply::Error(error_view(
-                exit_code::CONFIG,
-                reason.to_string(),
-                effect,
-                Tierce::ConfigCheck,
-                next,
-            ));
-        }
+        let new = match reload_standby_config(&*self.backend, &self.config, config_path).await {
+            Ok(new) => Arc::new(new),
+            Err(reason) => {
+                let (effect, next) =
+                    ("the old settings stay", remedy!("correct the file, and reload again"));
+                return Reply::Error(error_view(
+                    exit_code::CONFIG,
+                    reason.to_string(),
+                    effect,
+                    Tierce::ConfigCheck,
+                    next,
+                ));
+            }
+        };
+        let described = trail::describe_reload(record, Arc::new(self.config.clone()), new.clone());
+        tokio::spawn(async move {
+            if let Some(record) = described.await {
+                trail::store_for_delivery(&new, record).await;
+            }
+        });
         let _ = raise(Signal::SIGHUP);
         let text = "this node has read its file again; its agent stands by, so tickets change only \
                     when you reload the node that acts";
@@ -145,7 +166,12 @@ impl RelayServer {
     }
 
     /// Returns an error reply if the request was not forwarded or the active agent did not respond.
-    async fn forward_request(&self, request: &ControlOp, client: &mut Connection) -> Option<Reply> {
+    async fn forward_request(
+        &self,
+        request: &ControlOp,
+        caller: Option<Caller>,
+        client: &mut Connection,
+    ) -> Option<Reply> {
         let site = &self.config.site;
         let refuse = |message: String, effect: &str, next: Remedy| {
             Some(Reply::Error(error_view(
@@ -172,6 +198,7 @@ impl RelayServer {
                 | ControlOp::History { .. }
                 | ControlOp::MeasureLinks { .. }
         );
+        let request = &Request { forwarded_for: caller, ..request.clone().into() };
         let local_member = self.config.members.iter().filter(|member| member.name == *site);
         let addresses: Vec<String> =
             local_member.flat_map(|member| member.addresses.clone()).collect();
@@ -210,10 +237,10 @@ impl RelayServer {
 /// because a newer release may send fields that this one does not know.
 async fn relay_request_and_replies(
     mut relay: RelayConnection,
-    request: &ControlOp,
+    request: &Request,
     client: &mut Connection,
 ) -> Result<(), FrameError> {
-    let frame = Frame::encode(&Request::from(request.clone()))?;
+    let frame = Frame::encode(request)?;
     let mut replies = FrameReader::new(relay.send_request(frame.as_bytes()).await?);
     loop {
         let reply = client.run_until_closed(replies.read(MAX_LINE_BYTES)).await;

@@ -282,7 +282,7 @@ const NON_SECRET_XML_ATTRIBUTES: &[&str] = &[
 ];
 
 /// Returns the parsed configuration as redacted TOML, without comments and defaults.
-pub(super) fn redact_config(config: &Config, redactor: &mut Redactor) -> String {
+pub(crate) fn redact_config(config: &Config, redactor: &mut Redactor) -> String {
     let redacted = Value::try_from(config).map(|value| redact_toml_value("", value, redactor));
     let text = redacted.and_then(|value| toml::to_string(&value));
     text.unwrap_or_else(|e| format!("# cannot serialize the configuration: {e}\n"))
@@ -379,6 +379,23 @@ pub(super) fn redact_cib(text: &str, redactor: &mut Redactor) -> String {
         }
     }
     redacted.to_xml()
+}
+
+/// Redacts one value of a CIB, by the rules of `redact_cib`. `subject` ends with `/@NAME` for an
+/// attribute, and with `/NAME` for an `nvpair`.
+pub(crate) fn redact_cib_value(subject: &str, value: &str, redactor: &mut Redactor) -> String {
+    let (parent, name) = subject.rsplit_once('/').unwrap_or(("", subject));
+    let parent = parent.rsplit('/').next().and_then(|step| step.split(' ').next());
+    let mut cib = Document::new(parent.unwrap_or_default());
+    let pair = cib.append_element(cib.root().node_id(), "nvpair");
+    cib.set_attr(pair, "name", name);
+    match (name.strip_prefix('@'), cib.root().child("nvpair")) {
+        (Some("members"), _) => value.to_owned(),
+        (None, Some(pair)) => redact_xml_attribute(pair, "value", value, redactor),
+        (attribute, _) => {
+            redact_xml_attribute(cib.root(), attribute.unwrap_or(name), value, redactor)
+        }
+    }
 }
 
 fn redact_xml_attribute(

@@ -160,6 +160,10 @@ impl AgentSnapshot {
     }
 
     pub(super) fn no_majority_finding(&self, severity: Severity) -> Finding {
+        // A clone must never be advised to go on alone.
+        if let Some(clone) = self.local.local_clone_finding.clone() {
+            return Finding { severity, cause: Cause::NoMajority, ..clone };
+        }
         let text = format!("no majority is reached: {}", self.member_state.no_quorum_reason());
         Finding::new(severity, Cause::NoMajority, text, no_majority_remedy(&self.member_state))
     }
@@ -591,6 +595,7 @@ impl AgentSnapshot {
         let (local, mut findings) = (&self.local, Vec::new());
 
         findings.extend(self.member_state.distrusts_clock.then(health::distrusted_clock_finding));
+        findings.extend(local.peer_clone_findings.iter().cloned());
         let guarded = self.config.guard.is_enabled();
         if guarded && local.runner.guard_error.is_some() && !local.runner.tickets.is_empty() {
             findings.push(Finding::site_fault("the guard does not answer", read_logs_remedy()));

@@ -39,6 +39,9 @@ pub(crate) struct LocalAgentState {
     pub(crate) ticket_faults: BTreeMap<String, Fault>,
     pub(crate) fence_device_findings: Vec<Finding>,
     pub(crate) resolver_finding: Option<Finding>,
+    /// Set if this machine is a copy of the site's machine.
+    pub(crate) local_clone_finding: Option<Finding>,
+    pub(crate) peer_clone_findings: Vec<Finding>,
     pub(crate) is_disk_full: bool,
     pub(crate) peers_with_small_mtu: Vec<MemberName>,
     pub(crate) alert_hooks: Vec<AlertHookView>,
@@ -127,6 +130,7 @@ impl AgentSnapshot {
             certificates.into_iter().find(|c| c.identity.tenant.as_str() == config.tenant);
         let certificate_remaining =
             certificate.map(|c| c.remaining_lifetime(std::time::SystemTime::now()));
+        let (local_clone_finding, peer_clone_findings) = crate::clones::findings(shared, &config);
         let state = shared.state();
         // Without a majority, this member's ledger may lag behind the holder's fence record.
         let applied_index = member_state.is_quorate().then_some(member_state.applied_index);
@@ -145,6 +149,8 @@ impl AgentSnapshot {
                 .cloned()
                 .collect(),
             resolver_finding: resolver_finding(&config),
+            local_clone_finding,
+            peer_clone_findings,
             is_disk_full: state.is_disk_full,
             peers_with_small_mtu: state.peers_with_small_mtu.clone(),
             alert_hooks: shared.alert_hooks.hook_statuses(),

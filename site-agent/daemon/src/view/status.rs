@@ -238,7 +238,9 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
         (Participation::OutOfService(Alarm::StoreRolledBack { .. }), _) => {
             remedy!(
                 "stop the agent, move the directories store and index away, start it; at a site of \
-                 many nodes, discard the journal instead, as docs/site.md describes"
+                 many nodes, discard the journal instead, as docs/site.md describes; then, at \
+                 another site: {}",
+                Tierce::SitesAdmit(&member_state.local_name)
             )
         }
         (Participation::OutOfService(Alarm::Removed | Alarm::CertificatesRevoked), _) => remedy!(

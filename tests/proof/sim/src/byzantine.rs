@@ -12,7 +12,7 @@ use tierce_ticket::member::{Input, Member};
 use tierce_ticket::message::{Envelope, Message, Readiness, RenewRequest};
 use tierce_ticket::registry::ActiveGrant;
 use tierce_ticket::registry::Ticket;
-use tierce_ticket::signature::Statement;
+use tierce_ticket::signature::{Signature, Statement};
 
 use crate::World;
 use crate::plan::{Fault, FaultPlan, SimConfig, TICKET_NAMES};
@@ -66,7 +66,13 @@ impl World {
             to,
             Input::Received {
                 from,
-                envelope: Envelope { cluster, from: claimed_id, age, message },
+                envelope: Envelope {
+                    cluster,
+                    from: claimed_id,
+                    age,
+                    age_signature: Signature::default(),
+                    message,
+                },
             },
         );
         true

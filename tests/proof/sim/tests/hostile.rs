@@ -16,7 +16,7 @@ use tierce_ticket::message::{Envelope, Message};
 use tierce_ticket::registry::Ticket;
 use tierce_ticket::registry::{Registry, RegistryEvent};
 use tierce_ticket::replay::RecordedEventKind;
-use tierce_ticket::signature::{SignedStatement, SimulatedSignatureScheme, Statement};
+use tierce_ticket::signature::{Signature, SignedStatement, SimulatedSignatureScheme, Statement};
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
@@ -151,7 +151,8 @@ fn assert_holder_survives_premature_fence_vote(arbitrators: usize) {
             vote,
         ));
         let age = StoreProgress { open_count: 0, record_count: 0 };
-        let envelope = Envelope { cluster, from: voter, age, message };
+        let envelope =
+            Envelope { cluster, from: voter, age, age_signature: Signature::default(), message };
         w.step_member(1, Input::Received { from: from.clone(), envelope });
         w.run_for_ms(100);
     }

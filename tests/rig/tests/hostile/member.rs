@@ -133,7 +133,8 @@ impl HostileMember {
         poll_until(WAIT_TIMEOUT, || (self.link.connected_peers().len() == 2).then_some(()))
             .expect("both are connected");
         let (cluster, age, message) = (self.cluster_id, StoreProgress::default(), message.clone());
-        let envelope = Envelope { cluster, from, age, message };
+        let envelope =
+            Envelope { cluster, from, age, age_signature: Signature::default(), message };
         assert_eq!(self.broadcast_frame(&tierce_wire::encode_envelope(0, &envelope).unwrap()), 2);
     }
 

@@ -15,7 +15,7 @@ use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FenceTarget, Op, Proof};
 use tierce_ticket::ids::{LogIndex, MemberId, RequestId, SessionId, Term, TicketId};
 use tierce_ticket::message::{Hello, Message, StoreVerdict};
-use tierce_ticket::signature::Statement;
+use tierce_ticket::signature::{Signature, SignedProgress, Statement};
 use tierce_ticket::timing::{Profile, Timing};
 
 use member::HostileMember;
@@ -156,7 +156,9 @@ fn removed_site_is_ignored_despite_valid_certificate() {
         );
     }
     let seen = StoreProgress { open_count: 99, record_count: 1 << 20 };
-    for verdict in [StoreVerdict::Outdated { newest_age: seen }, StoreVerdict::Unknown] {
+    let (incarnation, signature) = (attacker.hello.incarnation, Signature::default());
+    let evidence = SignedProgress { counters: seen, incarnation, signature };
+    for verdict in [StoreVerdict::Outdated { evidence }, StoreVerdict::Unknown] {
         for member in [PARIS, ARBITRATOR] {
             let reply = Some((attacker.last_hello_from(member).incarnation, verdict));
             let mut hello = Hello { reply, ..attacker.hello.clone() };

@@ -136,7 +136,7 @@ impl NodeHandle {
             sbd_disk_watchers: tierce_fencing::sbd::DiskWatchers::default(),
         };
         tokio::spawn(task.run(events, request_rx, journal_rx));
-        Ok(Self { command_tx: request_tx })
+        Ok(Self { command_tx: request_tx, trail: crate::trail::Spool::in_dir(&settings.state_dir) })
     }
 }
 

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
-use tierce_api::control::ControlOp;
-use tierce_api::query::GetStatus;
+use tierce_api::control::{ControlOp, ValueChange};
+use tierce_api::query::{GetHistory, GetStatus};
 use tierce_cib::xml::Document;
 use tierce_cluster::control::call_node;
 use tierce_cluster::findings;
@@ -184,6 +184,18 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
         let Some(Ok(status)) = response else { panic!("{n}: {response:?}") };
         assert_eq!(status.tickets[0].site.as_deref(), Some(MEMBER_NAMES[1]));
     }
+    // The other site's history has the changes of the CIB, and the node that got the move.
+    wait_until(&sites, "the audit trail is complete", || {
+        let rows = sites.call_agent(rome, &GetHistory { name: None, limit: 200 })?.ok()?;
+        let records: Vec<_> = rows.into_iter().filter_map(|row| row.change).collect();
+        let is_maintenance = |change: &ValueChange| {
+            change.subject.contains("web") && change.subject.ends_with("/maintenance")
+        };
+        let has_edit = records.iter().any(|record| {
+            record.site == MEMBER_NAMES[0] && record.changes.iter().any(is_maintenance)
+        });
+        (has_edit && records.iter().any(|record| record.note == "a test")).then_some(())
+    });
     let stop = sites.call_agent((active + 1) % NODES_PER_SITE, &ControlOp::Stop { release: true });
     assert!(matches!(stop, Some(Err(_))), "it would end another node's agent: {stop:?}");
 }

@@ -1,6 +1,6 @@
 //! Handles requests to the agent process itself: dump the flight recorder, reload, restart, stop.
 
-use tierce_api::control::{CommandSuccess, RestartMode};
+use tierce_api::control::{ChangeRecord, CommandSuccess, RestartMode};
 use tierce_remedy::{Tierce, remedy};
 use tokio::sync::oneshot;
 
@@ -32,7 +32,8 @@ impl RequestContext<'_> {
 
     pub(super) async fn reload_config(&self) -> HandlerResult {
         let (reply, result) = oneshot::channel();
-        if self.shared.main_loop_requests.try_send(MainLoopRequest::ReloadConfig(reply)).is_err() {
+        let request = MainLoopRequest::ReloadConfig(self.caller.clone(), reply);
+        if self.shared.main_loop_requests.try_send(request).is_err() {
             return Err(busy_error());
         }
         match result.await {
@@ -54,6 +55,13 @@ impl RequestContext<'_> {
             ))),
             Err(_) => Err(response::member_stopped_error()),
         }
+    }
+
+    pub(super) async fn record_change(&self, record: ChangeRecord) -> HandlerResult {
+        if !crate::trail::commit(self.shared, record).await {
+            return Err(busy_error());
+        }
+        Ok(CommandSuccess { text: "recorded".to_owned(), term: None, index: None, took_ms: 0 })
     }
 
     pub(super) async fn restart_agent(&self, mode: RestartMode) -> HandlerResult {

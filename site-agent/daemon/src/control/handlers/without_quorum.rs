@@ -19,7 +19,18 @@ use crate::runner::RunPhase;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl RequestContext<'_> {
+    /// A clone reaches no majority, but its original may well have one.
+    fn reject_on_clone(&self) -> HandlerResult<()> {
+        let clone = crate::clones::own_finding(self.shared, &self.shared.config());
+        clone.map_or(Ok(()), |clone| {
+            let effect = "nothing has changed";
+            Err(error_view(exit_code::UNSAFE, clone.text, effect, Tierce::Status, clone.remedy)
+                .into())
+        })
+    }
+
     pub(super) async fn recover_as_sole_member(&self, unsigned: bool) -> HandlerResult {
+        self.reject_on_clone()?;
         let (local_site, config) = (self.shared.member_name.clone(), self.shared.config());
         let (dir, pki) = (config.ca_dir.clone(), config.pki_dir());
         // Open the certificate authority first, because that can fail, and going alone cannot be
@@ -81,6 +92,7 @@ impl RequestContext<'_> {
     }
 
     pub(super) async fn force_grant(&self, name: TicketName, wait_ms: u64) -> HandlerResult {
+        self.reject_on_clone()?;
         let command = Command::ForceGrant { name: name.clone() };
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
         self.shared

@@ -9,6 +9,7 @@ use tierce_ticket::entry::{FailoverMode, FenceTarget};
 use tierce_ticket::ids::{SessionId, StoreId};
 use tierce_ticket::member::{Alarm, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Message};
+use tierce_ticket::signature::Signature;
 
 use crate::{NANOS_PER_MS, World, log_tail, member_name, ticket_name};
 
@@ -128,6 +129,7 @@ pub(super) fn late_message_from_wiped_store_causes_no_exclusion() {
             cluster,
             from: old,
             age: StoreProgress { open_count: 1, record_count: 1_000_000 },
+            age_signature: Signature::default(),
             message,
         };
         w.step_member(i, Input::Received { from: member_name("y"), envelope });

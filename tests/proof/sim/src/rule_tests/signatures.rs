@@ -11,7 +11,7 @@ use tierce_ticket::member::{Alarm, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Message};
 use tierce_ticket::registry::{Registry, RegistryEvent};
 use tierce_ticket::signature::{
-    MemberKey, SignatureScheme as _, SimulatedSignatureScheme, Statement,
+    MemberKey, Signature, SignatureScheme as _, SimulatedSignatureScheme, Statement,
 };
 
 use super::WEB_TICKET;
@@ -219,6 +219,7 @@ pub(super) fn member_refuses_founding_with_wrong_key() {
         cluster,
         from: SITE_A,
         age: StoreProgress::default(),
+        age_signature: Signature::default(),
         message: Message::Founding(founding),
     };
     w.step_member(1, Input::Received { from: member_name("a"), envelope });

@@ -11,7 +11,7 @@ use tierce_ticket::member::{Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Message, RenewRequest, StoreVerdict};
 use tierce_ticket::registry::ActiveGrant;
 use tierce_ticket::registry::Ticket;
-use tierce_ticket::signature::Statement;
+use tierce_ticket::signature::{Signature, SignedProgress, Statement};
 
 use crate::{World, log_tail, member_name};
 
@@ -31,7 +31,13 @@ pub(super) fn inject_broadcast(
     let age = StoreProgress { open_count: 1, record_count: 1_000 };
     for i in (0..w.nodes.len()).filter(|i| *i != from) {
         if w.nodes[i].member.is_some() {
-            let envelope = Envelope { cluster, from: claimed_id, age, message: message.clone() };
+            let envelope = Envelope {
+                cluster,
+                from: claimed_id,
+                age,
+                age_signature: Signature::default(),
+                message: message.clone(),
+            };
             w.step_member(i, Input::Received { from: sender.clone(), envelope });
         }
     }
@@ -115,7 +121,9 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
         received.expect("the peer has sent a hello").clone()
     };
     let claimed_age = StoreProgress { open_count: 99, record_count: 1_000_000 };
-    for reply in [StoreVerdict::Outdated { newest_age: claimed_age }, StoreVerdict::Unknown] {
+    let (incarnation, signature) = (Incarnation([9; 16]), Signature::default());
+    let evidence = SignedProgress { counters: claimed_age, incarnation, signature };
+    for reply in [StoreVerdict::Outdated { evidence }, StoreVerdict::Unknown] {
         for site in ["a", "b"] {
             let mut hello = hello_of(&w, site);
             hello.reply = Some((hello.incarnation, reply));

@@ -18,7 +18,7 @@ use std::time::SystemTime;
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::{Gid, Uid};
 use serde::{Deserialize, Serialize};
-use tierce_link::pki::{CA_FILE, CERT_FILE, CRL_FILE, KEY_FILE, MemberCredentials};
+use tierce_link::pki::{CA_FILE, CERT_FILE, CRL_FILE, KEY_FILE, KEY_LIST_FILE, MemberCredentials};
 use tierce_link::{CertInfo, Role, Tenant, TenantQuota, ensure_regular_file, read_bounded_file};
 use tierce_store::secret;
 use tierce_sys::fs::{AtomicWrite, rename_durably, sync_dir};
@@ -331,9 +331,13 @@ pub(crate) fn read_credential_files(
 ) -> Result<CredentialFiles, ArbitratorError> {
     Tenant::new(tenant)?;
     let mut files = Vec::new();
-    for (name, is_required) in
-        [(CA_FILE, true), (CERT_FILE, true), (KEY_FILE, true), (CRL_FILE, false)]
-    {
+    for (name, is_required) in [
+        (CA_FILE, true),
+        (CERT_FILE, true),
+        (KEY_FILE, true),
+        (CRL_FILE, false),
+        (KEY_LIST_FILE, false),
+    ] {
         let source = from.join(name);
         match read_bounded_file(&source) {
             Ok(bytes) => files.push((name, bytes)),

@@ -51,8 +51,7 @@ pub(crate) const MAX_TENANT_RESTART_DELAY: Duration = Duration::from_mins(5);
 /// A tenant that has been served for this long counts as recovered, and its retry delay is reset.
 /// If the disk were still bad, the tenant's first writes would have failed by then.
 pub(crate) const BACKOFF_RESET_UPTIME: Duration = Duration::from_secs(10);
-pub(crate) const MIN_CERT_RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(5);
-pub(crate) const MAX_CERT_RENEWAL_RETRY_DELAY: Duration = Duration::from_hours(1);
+pub(crate) const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(1);
 pub(crate) const CRL_FETCH_INTERVAL: Duration = Duration::from_hours(1);
 /// The revocation list is fetched soon after a membership change, because removing a member also
 /// revokes its certificates.

@@ -1,17 +1,14 @@
 //! Periodic work: certificates, quotas, and retries of stopped tenants.
 //!
-//! An operator or the daemon itself can replace a certificate while the daemon runs. The daemon
-//! looks for changed files every two seconds, and at once on SIGHUP. It renews a certificate in the
-//! last third of the certificate's lifetime. To do so, it contacts the tenant's sites at the
-//! addresses in the ledger, and the site that runs the certificate authority answers. Until the
-//! renewal succeeds, the log, the metrics and `tenant list` warn of the expiry.
+//! An operator can replace a certificate while the daemon runs, and renewed ones arrive with the
+//! ledger's key list. The daemon looks for changed files every two seconds, and at once on SIGHUP.
+//! In the last third of a certificate's lifetime, the log, the metrics and `tenant list` warn.
 //!
-//! An expired certificate does not stop a running member. Peers refuse new connections, but the
-//! open ones still work, and a stop would lose those too. However, a member is not *started* with
-//! an expired certificate.
+//! An expired certificate stops no member. However, a member is not *started* with one unless its
+//! key is listed, because peers would refuse it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use tierce_link::{CertInfo, CountersSnapshot, JoinError, PkiError, Refusal, Tenant};
 use tierce_member::HostError;
@@ -24,9 +21,8 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::data_dir::Quota;
 use crate::fault_isolation::ArbitratorError;
 use crate::limits::{
-    CRL_FETCH_INTERVAL, MAINTENANCE_INTERVAL, MAX_CERT_RENEWAL_RETRY_DELAY,
-    MAX_CONCURRENT_CA_REQUESTS, MEMBER_QUERY_TIMEOUT, MIN_CERT_RENEWAL_RETRY_DELAY,
-    STORE_QUOTA_STOP_FACTOR, TENANT_SCAN_PAUSE, TENANT_SCANS_PER_QUOTA_CHECK,
+    CRL_FETCH_INTERVAL, EXPIRY_WARNING_INTERVAL, MAINTENANCE_INTERVAL, MAX_CONCURRENT_CA_REQUESTS,
+    MEMBER_QUERY_TIMEOUT, STORE_QUOTA_STOP_FACTOR, TENANT_SCAN_PAUSE, TENANT_SCANS_PER_QUOTA_CHECK,
     TENANT_SCANS_PER_REFUSAL_LOG, TENANTS_PER_SCAN_BATCH,
 };
 use crate::notify;
@@ -52,7 +48,7 @@ pub(crate) async fn run_maintenance_loop(tenants: Arc<TenantSupervisor>) {
     loop {
         ticks.tick().await;
         scan_tenants(&tenants, round.is_multiple_of(TENANT_SCANS_PER_QUOTA_CHECK)).await;
-        start_due_certificate_renewals(&tenants, &permits);
+        warn_of_expiring_certificates(&tenants);
         start_due_crl_fetches(&tenants, &permits);
         if round.is_multiple_of(TENANT_SCANS_PER_REFUSAL_LOG) {
             logged_counters = log_refused_connections(&tenants, &logged_counters);
@@ -173,22 +169,20 @@ fn record_new_certificate(tenants: &Arc<TenantSupervisor>, name: &str, info: Cer
     );
     tenants.with_tenant_state(name, |e| {
         e.certificate = Some(info);
-        e.next_cert_renewal_at = None;
+        e.next_expiry_warning_at = None;
     });
 }
 
-/// Spawns a renewal task for each expiring certificate whose next attempt is due, and logs the
-/// expiry date each time.
-fn start_due_certificate_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
+/// Logs the expiry date of each expiring certificate whose next warning is due.
+fn warn_of_expiring_certificates(tenants: &Arc<TenantSupervisor>) {
     let (now, wall) = (Instant::now(), SystemTime::now());
     let due: Vec<(String, CertInfo)> = tenants
         .lock_tenant_states()
         .iter_mut()
-        .filter(|(_, e)| e.member.is_some() && e.next_cert_renewal_at.is_none_or(|at| at <= now))
+        .filter(|(_, e)| e.member.is_some() && e.next_expiry_warning_at.is_none_or(|at| at <= now))
         .filter_map(|(name, e)| {
             let info = e.certificate.clone().filter(|c| c.needs_expiry_warning(wall))?;
-            e.next_cert_renewal_at =
-                Some(now + cert_renewal_retry_delay(info.remaining_lifetime(wall)));
+            e.next_expiry_warning_at = Some(now + EXPIRY_WARNING_INTERVAL);
             Some((name.clone(), info))
         })
         .collect();
@@ -199,28 +193,17 @@ fn start_due_certificate_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc
             tracing::error!(
                 tenant = name,
                 expires = expires_at,
-                "certificate expired; peers refuse new connections"
+                "certificate expired; the tenant's authority has not renewed it"
             );
         } else {
             tracing::warn!(
                 tenant = name,
                 expires = expires_at,
-                "certificate expires in {}; renewing",
+                "certificate expires in {}; the tenant's authority has not renewed it yet",
                 time_format::format_duration(remaining)
             );
         }
-        let (tenants, permits) = (tenants.clone(), permits.clone());
-        tokio::spawn(async move {
-            // The semaphore is never closed.
-            let Ok(_permit) = permits.acquire().await else { return };
-            renew_certificate(&tenants, &name).await;
-        });
     }
-}
-
-/// Attempts become more frequent as the expiry approaches.
-fn cert_renewal_retry_delay(remaining: Duration) -> Duration {
-    (remaining / 20).clamp(MIN_CERT_RENEWAL_RETRY_DELAY, MAX_CERT_RENEWAL_RETRY_DELAY)
 }
 
 /// Returns at most `MAX_ADDRESSES_PER_LIST` addresses of the tenant's sites, from the ledger. The
@@ -241,26 +224,6 @@ async fn query_site_addresses(tenants: &Arc<TenantSupervisor>, name: &str) -> Ve
         timeout(MEMBER_QUERY_TIMEOUT, query).await.ok().flatten().unwrap_or_default();
     addresses.truncate(tierce_link::limits::MAX_ADDRESSES_PER_LIST);
     addresses
-}
-
-async fn renew_certificate(tenants: &Arc<TenantSupervisor>, name: &str) {
-    let Ok(tenant) = Tenant::new(name) else { return };
-    let addresses = query_site_addresses(tenants, name).await;
-    if addresses.is_empty() {
-        tracing::warn!(
-            tenant = name,
-            "cannot renew the certificate: no site address is known; rotate it manually"
-        );
-        return;
-    }
-    match tenants.host.link().renew_certificate(&tenant, &addresses).await {
-        Ok(info) => {
-            let pki_stamp = PkiStamp::read(&tenants.data_dir.tenant_dir(name).pki_dir());
-            record_new_certificate(tenants, name, info);
-            tenants.with_tenant_state(name, |e| e.pki_stamp = pki_stamp);
-        }
-        Err(e) => tracing::warn!(tenant = name, "certificate renewal failed: {e}"),
-    }
 }
 
 /// Spawns a task to fetch the certificate revocation list (CRL) of each running tenant whose fetch
@@ -361,16 +324,6 @@ fn describe_quota_excess(quota: &Quota, tickets: u32, store_bytes: u64) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn renewal_delay_shrinks_as_expiry_approaches() {
-        assert_eq!(
-            cert_renewal_retry_delay(Duration::from_hours(30 * 24)),
-            MAX_CERT_RENEWAL_RETRY_DELAY
-        );
-        assert_eq!(cert_renewal_retry_delay(Duration::from_mins(20)), Duration::from_mins(1));
-        assert_eq!(cert_renewal_retry_delay(Duration::ZERO), MIN_CERT_RENEWAL_RETRY_DELAY);
-    }
 
     #[test]
     fn quota_excess_reports_usage_and_limit() {

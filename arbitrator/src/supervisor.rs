@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use tierce_link::memory::MemoryAccount;
+use tierce_link::pki::KeyList;
 use tierce_link::{CertInfo, LinkError, PkiError};
 use tierce_member::{
     Host, HostError, MemberEvent, MemberHandle, MemberOptions, store_rollback_advice,
@@ -223,7 +224,7 @@ impl TenantSupervisor {
         };
         self.with_tenant_state(name, |e| {
             e.pki_stamp = pki_stamp;
-            e.next_cert_renewal_at = None;
+            e.next_expiry_warning_at = None;
         });
         result
     }
@@ -297,7 +298,8 @@ fn start_member_blocking(
     quota: Quota,
 ) -> Result<StartedMember, ArbitratorError> {
     let certificate = dir.load_certificate(tenant)?;
-    if certificate.not_after <= SystemTime::now() {
+    let is_listed = || KeyList::load(&dir.pki_dir()).is_some_and(|l| l.is_listed(&certificate));
+    if certificate.not_after <= SystemTime::now() && !is_listed() {
         let expired_at = time_format::format_utc(certificate.not_after);
         return Err(ArbitratorError::CertificateExpired { tenant: tenant.to_owned(), expired_at });
     }

@@ -94,7 +94,7 @@ pub(crate) struct TenantState {
     pub(crate) restart_at: Option<Instant>,
     pub(crate) restart_delay: Duration,
     pub(crate) served_since: Option<Instant>,
-    pub(crate) next_cert_renewal_at: Option<Instant>,
+    pub(crate) next_expiry_warning_at: Option<Instant>,
     pub(crate) next_crl_fetch_at: Option<Instant>,
 }
 
@@ -121,7 +121,7 @@ impl TenantState {
             restart_at: None,
             restart_delay: INITIAL_TENANT_RESTART_DELAY,
             served_since: None,
-            next_cert_renewal_at: None,
+            next_expiry_warning_at: None,
             next_crl_fetch_at: None,
         }
     }

@@ -11,10 +11,12 @@ use crate::common::{
     world_readable_tempdir,
 };
 use nix::sys::signal::Signal;
+use tierce_link::pki::KeyList;
 use tierce_link::{Ca, Link, LinkEvent, PeerToDial, QuicLinkSettings, Refusal, Role, TenantQuota};
 use tierce_tests::wait::{wait_for, wait_for_async};
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::ids::StoreId;
+use tierce_ticket::signature::{EncodedKeyList, KeyListUpdate, Statement};
 
 #[tokio::test]
 async fn tenant_forms_cluster_and_survives_daemon_restart() {
@@ -271,7 +273,7 @@ async fn invitation_is_validated_and_works_only_once() {
 }
 
 #[tokio::test]
-async fn manual_and_automatic_certificate_rotation_need_no_restart() {
+async fn manual_rotation_and_renewal_in_the_ledger_need_no_restart() {
     let temp_dir = world_readable_tempdir();
     let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     // Certificates are backdated by 70 minutes. One with ten minutes left is thus in the last third
@@ -311,11 +313,24 @@ async fn manual_and_automatic_certificate_rotation_need_no_restart() {
     .await;
     std::fs::write(&ca, original_ca).unwrap();
 
-    // Automatic rotation: the daemon renews at the site that runs the authority.
+    // The authority renews the listed key, and the ledger brings the certificate.
     let sites = SitePair::start(&fixture, daemon.listen_addr);
     let ca = Ca::open(&fixture.member_path("ca")).unwrap(); // with the default lifetime of 90 days
-    sites.0[0].host.link().serve_joins(ca).unwrap();
     sites.wait_for_sessions().await;
+    let site = &sites.0[0];
+    let link = site.host.link();
+    wait_for_async("the arbitrator is connected", WAIT_TIMEOUT, async || {
+        !link.arbitrator_certificates(ca.tenant()).is_empty()
+    })
+    .await;
+    let certificate = link.arbitrator_certificates(ca.tenant()).remove(0);
+    let mut list = KeyList::new(ca.certificate_der().to_vec()).next_version();
+    list.add_key(&ca.renew_listed_key(&certificate).unwrap().unwrap());
+    let list = EncodedKeyList { version: list.version(), bytes: list.encode() };
+    let statement = Statement::SetKeyList(Box::new(KeyListUpdate { replaces: 0, list }));
+    let signed = site.handle.inspect(|member, _| member.sign(statement)).await.flatten().unwrap();
+    let command = Command::Signed { statements: vec![signed], note: String::new() };
+    assert!(matches!(site.handle.execute_command(command).await, CommandOutcome::Done { .. }));
     let daemon = run_blocking(move || {
         wait_for("the certificate was renewed", WAIT_TIMEOUT, || {
             daemon.tenant_row("acme")["certificate"]["days_left"].as_f64() > Some(80.0)

@@ -165,7 +165,7 @@ groups:
             The certificate of {{ or $labels.site $labels.instance }} for {{ $labels.tenant }} ends
             in {{ $value | humanizeDuration }}
           effect: "It was not renewed by itself; once it has ended, peers refuse new connections."
-          next: "tierce pki rotate --help"
+          next: "tierce status"
 
       - alert: TierceDrillOverdue
         expr: "time() - max by (tenant, ticket) (tierce_drill_last_success_timestamp_seconds)

@@ -20,6 +20,7 @@ pub use tierce_ticket::report::SambaReport;
 pub use tierce_ticket::trail::{Actor, ChangeRecord, ValueChange};
 
 pub use self::operation::ControlOp;
+pub use crate::certificates::{AuthorityView, CertificateView};
 use crate::check::Check;
 pub use crate::copies::{CopyFacts, CopyView};
 use crate::finding::Finding;
@@ -172,6 +173,12 @@ pub struct StatusView {
     pub alarms: Vec<AlarmView>,
     #[serde(rename = "certificate_days")]
     pub certificate_days_left: Option<f64>,
+    /// One entry for each key in the ledger's list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateView>,
+    /// `None` if no machine has reported that it has the certificate authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<AuthorityView>,
     /// The local clock runs too slowly, so this site takes no ticket (S4).
     #[serde(default)]
     pub distrusts_clock: bool,

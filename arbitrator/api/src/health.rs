@@ -13,8 +13,10 @@ use crate::finding::{Cause, Finding, Severity};
 pub const CERTIFICATE_EXPIRY_MARGIN: Duration = Duration::from_hours(14 * 24);
 
 pub fn check_certificate_expiry(days_left: f64) -> Option<Finding> {
+    let state = if days_left > 0.0 { "expires within two weeks" } else { "has expired" };
     (days_left * 86_400.0 < CERTIFICATE_EXPIRY_MARGIN.as_secs_f64()).then(|| {
-        Finding::site_fault("the certificate expires within two weeks", Tierce::PkiRotateHelp)
+        let next_step = remedy!("check the clock, and the authority that {} names", Tierce::Status);
+        Finding::site_fault(format!("the certificate {state}"), next_step)
     })
 }
 

@@ -3,6 +3,7 @@
 //! durations and percentages ([`units`]).
 #![forbid(unsafe_code)]
 
+mod certificates;
 pub mod check;
 pub mod control;
 mod copies;

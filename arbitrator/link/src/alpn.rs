@@ -11,3 +11,5 @@ pub(crate) const VERDICT_ALPN: &[u8] = b"tierce-verdict/1";
 pub(crate) const REPORT_ALPN: &[u8] = b"tierce-report/1";
 pub(crate) const LEASE_ALPN: &[u8] = b"tierce-lease/1";
 pub(crate) const RELAY_ALPN: &[u8] = b"tierce-relay/1";
+/// Between the nodes of one site.
+pub(crate) const KEY_EXCHANGE_ALPN: &[u8] = b"tierce-keys/1";

@@ -111,9 +111,9 @@ pub enum Refusal {
     UnknownTenant,
     /// The certificate does not come from the tenant's authority.
     WrongCa,
-    /// The certificate has expired or is not valid yet (check the wall clocks).
+    /// The key is not listed, and its certificate has expired or is not valid yet.
     OutsideValidityPeriod,
-    /// The certificate is on the tenant's revocation list.
+    /// The certificate is on the tenant's revocation list, or its key is retired.
     Revoked,
     /// The certificate is malformed or not a member's, or the handshake signature is invalid.
     BadCertificate,
@@ -205,7 +205,7 @@ impl Refusal {
                 remedy!("join this member to the tenant's own authority ({})", Verb::Join)
             }
             Self::OutsideValidityPeriod => {
-                remedy!("check the wall clocks, then rotate the certificate")
+                remedy!("check the wall clocks, then invite the machine again")
             }
             Self::Revoked => remedy!("invite the member again if it should rejoin"),
             Self::BadCertificate => remedy!("issue the certificate again ({})", Tierce::PkiRotate),

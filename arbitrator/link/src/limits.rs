@@ -13,7 +13,7 @@ use crate::error::LinkError;
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
 /// Larger than the current hello, which leaves room for fields of later versions.
 pub const MAX_HELLO_BYTES: usize = 256;
-/// Large enough for a response that holds a certificate, the CA certificate and a CRL.
+/// Large enough for a response that holds two certificates, a full CRL and a full key list.
 pub const MAX_JOIN_MESSAGE_BYTES: usize = 256 << 10;
 /// Enough for a join string with eight addresses, each of the maximum length.
 pub const MAX_JOIN_STRING_BYTES: usize = 4_096;
@@ -110,6 +110,19 @@ pub const PRE_ACCEPT_BUFFER_TOTAL_BYTES: u64 = 4 << 20;
 /// The default; `Ca::with_certificate_lifetime` overrides it.
 pub const MEMBER_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 pub const CA_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(3_650 * 24);
+/// An honest machine needs one certificate in two months.
+pub const MAX_CERTIFICATES_PER_MACHINE_AND_DAY: usize = 8;
+/// Limits the certificates and invitations that a member can request. Setting up a site of 32 nodes
+/// takes 64.
+pub const MAX_RECORDS_PER_MEMBER_AND_DAY: usize = 160;
+/// An entry takes up to 41 bytes.
+pub const MAX_CRL_ENTRIES: usize = 1_024;
+/// Keeps one member from pushing the revocations of others out of the list.
+pub const MAX_REVOKED_SERIALS_PER_MEMBER: usize = 64;
+pub const MAX_KEYS_PER_MEMBER: usize = 64;
+pub const MAX_REMEMBERED_REMOVED_MEMBERS: usize = 64;
+/// Limits an exchange of key lists between two nodes of a site.
+pub const KEY_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A certificate's validity starts this long before it is issued, so that a member whose wall clock
 /// is an hour slow still accepts it.
 pub const CERTIFICATE_BACKDATE: Duration = Duration::from_mins(70);

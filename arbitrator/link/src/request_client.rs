@@ -31,7 +31,7 @@ pub(crate) struct RequestProtocol {
 
 /// Authenticates to other members of the tenant with the local member's certificate.
 #[derive(Clone, Debug)]
-pub(crate) struct RequestClient(Arc<TenantTls>);
+pub(crate) struct RequestClient(pub(crate) Arc<TenantTls>);
 
 impl RequestClient {
     pub(crate) fn from_pki_dir(dir: &Path) -> Result<Self, PkiError> {

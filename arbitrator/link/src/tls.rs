@@ -4,7 +4,7 @@
 //! On a shared arbitrator, three checks together keep a member of one tenant from posing as a
 //! member of another:
 //! - the server's certificate is chosen by the tenant in the server name, and by nothing else;
-//! - a client's certificate is checked against the authority of the tenant that *it* names;
+//! - a client is checked against the key list and the authority of the tenant that *it* names;
 //! - after the handshake (`link::accept`) the two tenants must be the same.
 //!
 //! Session resumption and 0-RTT are disabled, because a resumed session would skip certificate
@@ -13,6 +13,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::UNIX_EPOCH;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -29,14 +30,18 @@ use rustls::{
 };
 
 use crate::alpn::{
-    CRL_EXCHANGE_ALPN, JOIN_ALPN, LEASE_ALPN, RELAY_ALPN, REPORT_ALPN, VERDICT_ALPN,
+    CRL_EXCHANGE_ALPN, JOIN_ALPN, KEY_EXCHANGE_ALPN, LEASE_ALPN, RELAY_ALPN, REPORT_ALPN,
+    VERDICT_ALPN,
 };
 use crate::budget::TenantBudget;
 use crate::crypto::crypto_provider;
 use crate::error::{LinkError, Refusal};
 use crate::identity::{Identity, Tenant};
 use crate::limits::TenantQuota;
-use crate::pki::{CertInfo, Crl, Fingerprint, MemberCredentials, PkiError, parse_identity};
+use crate::pki::{
+    CertInfo, Certificate, Crl, Fingerprint, KeyList, KeyStanding, MemberCredentials, PkiError,
+    is_signed_by, parse_identity,
+};
 use crate::sync::{lock, read_lock, write_lock};
 
 /// One tenant's credentials, certificate verifiers and quota. A reload replaces the whole value.
@@ -54,6 +59,7 @@ pub(crate) struct TenantTls {
     server_verifier: Arc<WebPkiServerVerifier>,
     pub(crate) ca_cert: CertificateDer<'static>,
     pub(crate) crl: Option<Crl>,
+    pub(crate) key_list: Option<Arc<KeyList>>,
 }
 
 impl TenantTls {
@@ -107,6 +113,7 @@ impl TenantTls {
             server_verifier,
             ca_cert: member.ca_cert,
             crl: member.crl,
+            key_list: member.key_list.map(Arc::new),
         })
     }
 
@@ -114,12 +121,68 @@ impl TenantTls {
         self.crl.as_ref().is_some_and(|crl| crl.revokes(info))
     }
 
-    /// `webpki` matches only serial numbers, so it misses revocations by member name.
-    fn ensure_not_revoked_by_name(&self, der: &[u8]) -> Result<(), TlsError> {
-        let is_revoked =
-            self.crl.is_some() && CertInfo::from_der(der).is_some_and(|c| self.crl_revokes(&c));
-        if is_revoked { Err(CertificateError::Revoked.into()) } else { Ok(()) }
+    pub(crate) fn local_certificate(&self) -> Certificate {
+        let der = self.member_key.cert.first().map(|der| der.to_vec()).unwrap_or_default();
+        Certificate { der, info: self.local_cert.clone() }
     }
+
+    fn standing(&self, info: &CertInfo) -> KeyStanding<'_> {
+        self.key_list.as_ref().map_or(KeyStanding::Unlisted, |list| list.standing(info))
+    }
+
+    /// The owner of a listed key can present any certificate for it, so the listed one counts.
+    pub(crate) fn authentic_certificate(&self, presented: CertInfo) -> CertInfo {
+        match self.standing(&presented) {
+            KeyStanding::Listed(listed) => listed.info.clone(),
+            _ => presented,
+        }
+    }
+
+    pub(crate) fn is_revoked_or_retired(&self, info: &CertInfo) -> bool {
+        match self.standing(info) {
+            KeyStanding::Listed(listed) => self.crl_revokes(&listed.info),
+            KeyStanding::Successor | KeyStanding::Unlisted => self.crl_revokes(info),
+            KeyStanding::Retired => true,
+        }
+    }
+
+    /// Tells why an open connection must end. Dates end none. Without a key list, neither does a
+    /// change of the authority.
+    pub(crate) fn reason_to_disconnect(&self, peer: &Certificate) -> Option<Refusal> {
+        let is_foreign = self.key_list.as_ref().is_some_and(|list| {
+            !list.is_listed(&peer.info) && !is_signed_by(&peer.der, &self.ca_cert)
+        });
+        let is_revoked = self.is_revoked_or_retired(&peer.info);
+        is_foreign.then_some(Refusal::WrongCa).or(is_revoked.then_some(Refusal::Revoked))
+    }
+
+    /// Decides whom a handshake accepts. `verify_chain` checks the authority's signature at a time.
+    fn verify_peer(
+        &self,
+        der: &[u8],
+        now: UnixTime,
+        verify_chain: impl FnOnce(UnixTime) -> Result<(), TlsError>,
+    ) -> Result<(), TlsError> {
+        let info = CertInfo::from_der(der).ok_or(CertificateError::BadEncoding)?;
+        let standing = self.standing(&info);
+        if !matches!(standing, KeyStanding::Listed(_)) {
+            verify_chain(start_of_validity(&info))?;
+        }
+        // A revocation comes before the dates, so that its owner fetches the list and stops.
+        if self.is_revoked_or_retired(&info) {
+            return Err(CertificateError::Revoked.into());
+        }
+        let now = UNIX_EPOCH + std::time::Duration::from_secs(now.as_secs());
+        if standing == KeyStanding::Unlisted && !info.is_valid_at(now) {
+            return Err(CertificateError::Expired.into());
+        }
+        Ok(())
+    }
+}
+
+/// The time at which a check of the chain does not depend on the clock.
+fn start_of_validity(info: &CertInfo) -> UnixTime {
+    UnixTime::since_unix_epoch(info.not_before.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// Shared with the TLS callbacks, so that tenants can change without rebuilding the server
@@ -169,7 +232,7 @@ pub(crate) fn server_config(
     config.alpn_protocols = alpns
         .iter()
         .cloned()
-        .chain([JOIN_ALPN, CRL_EXCHANGE_ALPN].map(Vec::from))
+        .chain([JOIN_ALPN, CRL_EXCHANGE_ALPN, KEY_EXCHANGE_ALPN].map(Vec::from))
         .chain([VERDICT_ALPN, REPORT_ALPN, LEASE_ALPN, RELAY_ALPN].map(Vec::from))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -217,12 +280,11 @@ impl ClientCertVerifier for TenantClientVerifier {
     ) -> Result<ClientCertVerified, TlsError> {
         let identity = parse_identity(end_entity).ok_or(CertificateError::BadEncoding)?;
         let tls = self.tenants.get(&identity.tenant).ok_or(CertificateError::UnknownIssuer)?;
-        let verified = tls
-            .client_verifier
-            .verify_client_cert(end_entity, &[], now)
+        let verify_chain =
+            |at| tls.client_verifier.verify_client_cert(end_entity, &[], at).map(drop);
+        tls.verify_peer(end_entity, now, verify_chain)
             .map_err(map_bad_signature_to_unknown_issuer)?;
-        tls.ensure_not_revoked_by_name(end_entity)?;
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -307,8 +369,8 @@ pub(crate) enum ServerTrust {
     /// With `peer` set, the server must have exactly that identity; otherwise any member of the
     /// tenant is accepted.
     TenantCa { tls: Arc<TenantTls>, peer: Option<Identity> },
-    /// The server's chain must contain the CA certificate with this fingerprint. Revocation is not
-    /// checked.
+    /// The server's chain must contain the CA certificate with this key. Neither revocation nor
+    /// dates are checked.
     PinnedCa { tenant: Tenant, ca_fingerprint: Fingerprint },
 }
 
@@ -366,17 +428,20 @@ impl ServerVerifier {
     ) -> Result<(), TlsError> {
         let (tenant, peer) = match &self.trust {
             ServerTrust::TenantCa { tls, peer } => {
-                tls.server_verifier.verify_server_cert(end_entity, &[], server_name, &[], now)?;
-                tls.ensure_not_revoked_by_name(end_entity)?;
+                tls.verify_peer(end_entity, now, |at| {
+                    let verifier = &tls.server_verifier;
+                    verifier.verify_server_cert(end_entity, &[], server_name, &[], at).map(drop)
+                })?;
                 (&tls.local_cert.identity.tenant, peer.as_ref())
             }
             ServerTrust::PinnedCa { tenant, ca_fingerprint: ca } => {
+                let info = CertInfo::from_der(end_entity).ok_or(CertificateError::BadEncoding)?;
                 pinned_ca_verifier(*ca, chain)?.verify_server_cert(
                     end_entity,
                     &[],
                     server_name,
                     &[],
-                    now,
+                    start_of_validity(&info),
                 )?;
                 (tenant, None)
             }
@@ -389,12 +454,12 @@ impl ServerVerifier {
     }
 }
 
-/// Fails with `UnknownIssuer` if no certificate in `chain` has the fingerprint `ca`.
+/// Fails with `UnknownIssuer` if no certificate in `chain` has the key `ca`.
 fn pinned_ca_verifier(
     ca: Fingerprint,
     chain: &[CertificateDer<'_>],
 ) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
-    let found = chain.iter().find(|der| Fingerprint::compute(der) == ca);
+    let found = chain.iter().find(|der| Fingerprint::of_public_key(der) == ca);
     let root = found.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned();
     let mut roots = RootCertStore::empty();
     roots.add(root)?;

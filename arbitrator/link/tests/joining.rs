@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::common::*;
-use tierce_link::join::{JOIN_ALPN, KeyAwaitingCertificate, fetch_crl, join, renew_certificate};
+use tierce_link::join::{JOIN_ALPN, fetch_crl, join, renew_certificate};
 use tierce_link::pki::{Fingerprint, InvitationState, RevocationTarget};
 use tierce_link::{Ca, JoinError, JoinRefusal, JoinString, LinkEvent, Refusal, Role};
 use tokio::time::sleep;
@@ -92,10 +92,13 @@ fn repeated_join_request_gets_the_same_certificate() {
     let fixture = TenantFixture::new("acme");
     let JoinString { secret, identity, .. } =
         create_join_string(&fixture, "north", &["a:1".to_owned()], INVITATION_TTL);
-    let redeem = |key: &KeyAwaitingCertificate| {
-        fixture.ca.redeem_invitation(&secret, &identity, &key.csr).map(|grant| grant.cert_der)
+    let redeem = |csr: &[u8]| {
+        fixture.ca.redeem_invitation(&secret, &identity, csr).map(|grant| grant.cert_der)
     };
-    let [key, other_key] = [(); 2].map(|()| KeyAwaitingCertificate::new().unwrap());
+    let [key, other_key] = [(); 2].map(|()| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        rcgen::CertificateParams::default().serialize_request(&key).unwrap().der().to_vec()
+    });
     let certificate = redeem(&key).unwrap();
     assert_eq!(redeem(&key), Ok(certificate));
     assert_eq!(redeem(&other_key), Err(JoinRefusal::AlreadyUsed));
@@ -211,7 +214,8 @@ async fn certificate_renewal_keeps_existing_connection_open() {
     site.dial(&arb.identity, &[arb.addr()]);
     site.wait_for_peer_up(&arb.identity).await;
     let before = site.link.local_certificates()[0].clone();
-    let after = site.link.renew_certificate(&fixture.tenant, &addresses).await.unwrap();
+    let after = renew_certificate(&fixture.member_dir("north"), &addresses).await.unwrap();
+    site.link.reload_tenant(&fixture.tenant).unwrap();
     assert_eq!(after.identity, before.identity);
     assert_ne!(after.serial, before.serial);
     assert_eq!(site.link.local_certificates()[0].serial, after.serial);

@@ -5,6 +5,7 @@
 mod common;
 mod hostile;
 mod joining;
+mod key_list;
 mod leases;
 mod outages;
 mod reports;

@@ -31,7 +31,6 @@ pub use host::{
 };
 pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
-pub use task::authority::{CaMigrationError, CaMigrationRefusal, CaMigrationStep};
 pub use task::diagnostics::{EchoResponse, JournalInfo};
 pub use task::links::{PeerConnectivity, connection_timers};
 pub use task::{

@@ -1,9 +1,9 @@
 //! One member's task. It owns the protocol state machine (the "core"), passes inputs to it, and
 //! carries out its effects.
 
-pub(crate) mod authority;
 pub(crate) mod diagnostics;
 mod event_loop;
+mod key_list;
 pub(crate) mod links;
 mod writes;
 
@@ -91,7 +91,6 @@ pub(crate) enum TaskInput {
     SetPeerAddresses(Vec<ConfiguredPeer>),
     Command(Command, oneshot::Sender<CommandOutcome>),
     Inspect(InspectFn),
-    Authority(authority::CaMigrationInput),
     Diagnostic(diagnostics::DiagnosticInput),
     QueryLinks(oneshot::Sender<links::PeerConnectivity>),
     Shutdown(oneshot::Sender<()>),
@@ -167,7 +166,6 @@ impl std::fmt::Debug for TaskInput {
             TaskInput::Core(_) => "Core",
             TaskInput::SetPeerAddresses(_) => "SetPeerAddresses",
             TaskInput::Command(..) => "Command",
-            TaskInput::Authority(_) => "Authority",
             TaskInput::Diagnostic(_) => "Diagnostic",
             TaskInput::QueryLinks(_) => "QueryLinks",
             TaskInput::Inspect(_) => "Inspect",
@@ -282,7 +280,7 @@ pub(crate) struct MemberTask {
     deferred_messages: VecDeque<writes::DeferredMessage>,
     disk_probe: DiskProbe,
     fatal_error: Option<String>,
-    ca_migration: authority::CaMigrationState,
+    key_list_tx: Option<tokio::sync::watch::Sender<Vec<u8>>>,
     diagnostics: diagnostics::DiagnosticState,
 }
 
@@ -318,7 +316,7 @@ impl MemberTask {
             deferred_messages: VecDeque::new(),
             disk_probe,
             fatal_error: None,
-            ca_migration: authority::CaMigrationState::default(),
+            key_list_tx: None,
             diagnostics: diagnostics::DiagnosticState::default(),
         };
         task.set_configured_peers(peers.to_vec());
@@ -360,7 +358,6 @@ impl MemberTask {
                 self.step_core(Input::Command { request, command });
             }
             TaskInput::Inspect(inspect) => inspect(&self.member, clocks::now()),
-            TaskInput::Authority(input) => _ = self.handle_ca_migration_input(input),
             TaskInput::Diagnostic(input) => self.handle_diagnostic_input(input),
             TaskInput::QueryLinks(reply) => drop(reply.send(self.current_connectivity())),
             TaskInput::Shutdown(_) => {}
@@ -378,7 +375,6 @@ impl MemberTask {
         let accepted = match tierce_wire::split_frame(bytes) {
             Ok((Channel::Links, body)) => self.store_connectivity_report(&from, body),
             Ok((Channel::Diagnostics, body)) => self.handle_diagnostic_frame(peer, &from, body),
-            Ok((Channel::Authority, body)) => self.handle_ca_migration_frame(&from, body),
             Ok((Channel::Protocol, _)) | Err(_) => {
                 return self.handle_protocol_frame(peer, from, bytes);
             }
@@ -455,14 +451,19 @@ impl MemberTask {
                     {
                         self.sync_removed_members_to_link();
                     }
+                    if events.contains(&RegistryEvent::KeyListChanged) {
+                        self.sync_key_list_to_link();
+                    }
                     self.emit_event(MemberEvent::EntryApplied { index, wall_ms, events });
                 }
                 Effect::RegistryReplaced => {
                     self.sync_removed_members_to_link();
+                    self.sync_key_list_to_link();
                     self.emit_event(MemberEvent::RegistryReplaced);
                 }
                 Effect::Reconfigured => {
                     self.sync_timers_to_link();
+                    self.sync_key_list_to_link();
                     self.dial_ledger_members();
                     self.broadcast_connected_peers();
                     self.broadcast_headroom();

@@ -16,7 +16,7 @@ use crate::ids::{
 };
 use crate::limits;
 use crate::report::{SiteUpdate, TicketUpdate};
-use crate::signature::{MemberKey, SignedStatement};
+use crate::signature::{KeyListUpdate, MemberKey, SignedStatement};
 use crate::trail::ChangeRecord;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -306,6 +306,7 @@ pub enum Op {
         update: Box<TicketUpdate>,
     },
     RecordChange(Box<ChangeRecord>),
+    SetKeyList(Box<KeyListUpdate>),
 }
 
 impl Op {
@@ -316,6 +317,7 @@ impl Op {
     fn memory_weight(&self) -> usize {
         match self {
             Self::Signed(signed) => signed.memory_weight(),
+            Self::SetKeyList(update) => update.memory_weight(),
             Self::Data { .. } => limits::DATA_OP_WEIGHT,
             Self::RecordSite { update, .. } => update.memory_weight(),
             Self::RecordTicket { update, .. } => update.memory_weight(),

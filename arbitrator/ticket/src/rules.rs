@@ -345,7 +345,7 @@ pub(crate) fn r21_require_signature(signed: bool, forgery: Forgery) -> Result<()
         Forgery::Vote => Bug::UnsignedVote,
         Forgery::PowerOff => Bug::UnsignedDown,
         Forgery::SecondKey => Bug::KeyReplaced,
-        Forgery::NewKey => Bug::UnvouchedKey,
+        Forgery::NewKey | Forgery::KeyList => Bug::UnvouchedKey,
     };
     if signed || is_active(mutant) { Ok(()) } else { Err(forgery) }
 }

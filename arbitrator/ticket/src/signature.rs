@@ -13,7 +13,7 @@ use crate::entry::{FenceVote, Proof};
 use crate::ids::{
     ClusterId, Incarnation, MemberId, MemberName, SessionId, StoreId, Term, TicketId,
 };
-use crate::limits::MAX_RELEASES_PER_SIGNATURE;
+use crate::limits::{MAX_KEY_LIST_BYTES, MAX_RELEASES_PER_SIGNATURE};
 
 /// The key that verifies a member's statements. The key pair belongs to the member's store, so a
 /// new store has a new key.
@@ -53,8 +53,31 @@ pub struct MemberKey {
     pub key: PublicKey,
 }
 
-/// A claim that a member signs. Each statement names a session, term or member ID. The ledger never
-/// reuses these, so a statement cannot be replayed.
+/// The list of the machines' TLS keys. The ledger orders its versions, and only the link reads it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct EncodedKeyList {
+    /// Zero until a site has written the first list.
+    pub version: u64,
+    #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_KEY_LIST_BYTES>")]
+    pub bytes: Vec<u8>,
+}
+
+/// Takes effect only while the ledger has the version `replaces`, so no change is lost.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeyListUpdate {
+    pub replaces: u64,
+    pub list: EncodedKeyList,
+}
+
+impl KeyListUpdate {
+    /// The size in memory, in units of one plain operation.
+    pub(crate) fn memory_weight(&self) -> usize {
+        2 + self.list.bytes.len() / 64
+    }
+}
+
+/// A claim that a member signs. Each statement names a session, term, version or member ID. The
+/// ledger never reuses these, so a statement cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Statement {
     /// The signer opens a session. `previous` is the last session that it opened.
@@ -79,6 +102,7 @@ pub enum Statement {
     },
     /// The signer received this key directly from its owner.
     Vouch(MemberKey),
+    SetKeyList(Box<KeyListUpdate>),
 }
 
 impl Statement {
@@ -124,6 +148,7 @@ impl SignedStatement {
     pub(crate) fn memory_weight(&self) -> usize {
         match &self.statement {
             Statement::Release { tickets, .. } => 2 + tickets.len() / 4,
+            Statement::SetKeyList(update) => update.memory_weight(),
             _ => 2,
         }
     }

@@ -28,10 +28,8 @@ pub enum Channel {
     Protocol = 0,
     /// The names of the members that the sender is connected to.
     Links = 1,
-    /// A signed step of the move to a new certificate authority.
-    Authority = 2,
     /// Echo probes, and a site's headroom.
-    Diagnostics = 3,
+    Diagnostics = 2,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,8 +80,7 @@ pub fn split_frame(bytes: &[u8]) -> Result<(Channel, &[u8]), WireError> {
         [] | [_] => Err(WireError::TooShort(bytes.len())),
         [WIRE_VERSION, 0, body @ ..] => Ok((Channel::Protocol, body)),
         [WIRE_VERSION, 1, body @ ..] => Ok((Channel::Links, body)),
-        [WIRE_VERSION, 2, body @ ..] => Ok((Channel::Authority, body)),
-        [WIRE_VERSION, 3, body @ ..] => Ok((Channel::Diagnostics, body)),
+        [WIRE_VERSION, 2, body @ ..] => Ok((Channel::Diagnostics, body)),
         [WIRE_VERSION, ..] => Err(WireError::Malformed),
         [other, ..] => Err(WireError::UnsupportedVersion(*other)),
     }

@@ -52,12 +52,8 @@ fn every_message_survives_a_round_trip() {
 
 #[test]
 fn every_channel_begins_with_the_version() {
-    for (channel, byte) in [
-        (Channel::Protocol, 0),
-        (Channel::Links, 1),
-        (Channel::Authority, 2),
-        (Channel::Diagnostics, 3),
-    ] {
+    for (channel, byte) in [(Channel::Protocol, 0), (Channel::Links, 1), (Channel::Diagnostics, 2)]
+    {
         assert_eq!(encode_frame(channel, &7_u8), Ok(vec![1, byte, 7]));
         assert_eq!(split_frame(&[1, byte, 7]), Ok((channel, &[7][..])));
         assert_eq!(split_frame(&[2, byte, 7]), Err(WireError::UnsupportedVersion(2)));

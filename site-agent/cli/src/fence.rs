@@ -83,8 +83,13 @@ fn record_device_to_file(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Fa
     };
     let pairs = (1..).zip(&args.parameters).map(|(position, arg)| {
         // Report only the position, because the argument may be a password.
-        let pair = arg.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-        pair.ok_or_else(|| usage(&format!("parameter {position} is not of the form NAME=VALUE")))
+        let pair = tierce_output::args::parse_name_value(arg);
+        pair.map_err(|e| match e {
+            tierce_output::args::OptionValueError::InvalidNameValuePair => {
+                usage(&format!("parameter {position} is not of the form NAME=VALUE"))
+            }
+            e => usage(&format!("parameter {position}: {e}")),
+        })
     });
     let target = RecordingTarget::new(&args.agent, &pairs.collect::<Result<Vec<_>, _>>()?);
     let target = target.map_err(|e| usage(&e.to_string()))?;

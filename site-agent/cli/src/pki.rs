@@ -16,9 +16,8 @@ use tierce_api::control::ControlOp;
 use tierce_api::health::CERTIFICATE_EXPIRY_MARGIN;
 use tierce_config::Config;
 use tierce_link::join;
-use tierce_link::limits::MAX_ADDRESSES_PER_LIST;
 use tierce_link::pki::{
-    InvitationState, IssuedCertInfo, KEY_FILE, MemberCredentials, RevocationTarget, Serial,
+    InvitationState, IssuedCertInfo, KEY_FILE, KeyList, MemberCredentials, RevocationTarget, Serial,
 };
 use tierce_link::{
     Ca, CertInfo, IdentityError, JoinError, JoinRefusal, Name, PkiError, Role, Tenant,
@@ -81,6 +80,8 @@ enum PkiCommand {
         force: bool,
     },
     /// Creates a new authority at this site, and moves all members to it.
+    ///
+    /// If the site of the old authority is not connected, it is removed from the cluster.
     NewAuthority,
     /// Writes a new key for the ring. Whoever has the key is root on all nodes of the site.
     NewRingKey {
@@ -89,7 +90,7 @@ enum PkiCommand {
     },
     /// Replaces a member's key and certificate.
     ///
-    /// Without an option, it renews the certificate of this machine.
+    /// Without an option, it replaces the key of this machine. Certificates are renewed without it.
     Rotate(RotateArgs),
     /// Revokes one certificate, or all certificates of a member.
     #[command(group(ArgGroup::new("what").required(true).args(["serial", "name"])))]
@@ -129,7 +130,7 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
         (None, _, Some(dir)) => show_member_certificate(ctx, &dir),
         (None, ..) => {
             let config = load_local_config("")?;
-            config.ca_dir.as_ref().map_or_else(
+            config.current_ca_dir().map_or_else(
                 || show_member_certificate(ctx, &config.pki_dir()),
                 |ca| list_certificates_and_invitations(ctx, ca),
             )
@@ -138,11 +139,7 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
         (Some(PkiCommand::Issue { name, ca, role, dir, force }), None, None) => {
             issue_certificate(ctx, &ca, role, &name, &dir, force)
         }
-        (Some(PkiCommand::NewAuthority), None, None) => {
-            let message =
-                "All certificates and invitations of the old authority stop working. Go on?";
-            confirm_and_submit(ctx, &local::daemon_client(ctx), message, ControlOp::NewAuthority)
-        }
+        (Some(PkiCommand::NewAuthority), None, None) => replace_authority(ctx),
         (Some(PkiCommand::NewRingKey { file }), None, None) => {
             create_ring_key(&file)?;
             let hint = "copy it to every node with scp -p, and add it to `keys` in [cluster]";
@@ -155,23 +152,49 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
         (Some(PkiCommand::Revoke { ca, serial, name: member }), None, None) => {
             let ca = match ca {
                 Some(ca) => ca,
-                None => load_local_config(" revoke")?.ca_dir.ok_or_else(|| {
-                    let hint =
-                        remedy!("type it on the machine that has it, or name its folder with --ca");
-                    let message = "this machine has no authority";
-                    Failure::new(
-                        codes::INVALID_STATE,
-                        message,
-                        "nothing was revoked",
-                        Tierce::Pki,
-                        hint,
-                    )
-                })?,
+                None => load_local_config(" revoke")?
+                    .current_ca_dir()
+                    .map(PathBuf::from)
+                    .ok_or_else(|| {
+                        let hint = remedy!(
+                            "type it on the machine that has it, or name its folder with --ca"
+                        );
+                        let message = "this machine has no authority";
+                        Failure::new(
+                            codes::INVALID_STATE,
+                            message,
+                            "nothing was revoked",
+                            Tierce::Pki,
+                            hint,
+                        )
+                    })?,
             };
             revoke_certificates(ctx, &ca, serial.as_deref(), member.as_deref())
         }
         (Some(_), ..) => Err(Failure::misplaced_option(Tierce::Pki, "a folder")),
     }
+}
+
+/// Waits up to 15 s for the new certificates, because a `join` fails until they are in use.
+fn replace_authority(ctx: &CliContext) -> Result<Exit, Failure> {
+    let pki = load_local_config("").ok().map(|config| config.pki_dir());
+    let load_list = || KeyList::load(pki.as_ref()?);
+    let old_version = load_list().map(|list| list.version());
+    let message = "Open invitations stop working. If the site of the old authority is not \
+                   connected, it is removed for good. Go on?";
+    let client = local::daemon_client(ctx);
+    let exit = confirm_and_submit(ctx, &client, message, ControlOp::NewAuthority)?;
+    let is_pending = |list: KeyList| {
+        Some(list.version()) == old_version
+            || list.certificates().any(|c| list.needs_renewal(c, SystemTime::now()))
+    };
+    for _ in 0..150 {
+        if !matches!(exit, Exit::Ok) || !load_list().is_some_and(is_pending) {
+            break;
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(exit)
 }
 
 /// Writes 32 random bytes to a file that only its owner can read. Fails if the file exists.
@@ -299,7 +322,7 @@ fn list_certificates_and_invitations(ctx: &CliContext, dir: &Path) -> Result<Exi
     let now = SystemTime::now();
     let in_use = current_serial_by_identity(&listing.certificates);
     let state = |c: &IssuedCertInfo| {
-        certificate_state_label(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now)
+        certificate_state_label(c, in_use.get(&machine_of(c)) == Some(&&c.serial), now)
     };
     let label = |s: InvitationState| match s {
         InvitationState::Open => "open",
@@ -324,7 +347,7 @@ fn list_certificates_and_invitations(ctx: &CliContext, dir: &Path) -> Result<Exi
             .iter()
             .map(|c| {
                 json!({ "identity": c.identity.to_uri(), "serial": c.serial.to_string(),
-                        "ends": format_utc(c.not_after), "state": state(c).0,
+                        "node": c.node, "ends": format_utc(c.not_after), "state": state(c).0,
                         "revoked": c.is_revoked })
             })
             .collect();
@@ -347,7 +370,7 @@ fn list_certificates_and_invitations(ctx: &CliContext, dir: &Path) -> Result<Exi
     let mut table = Table::new(&["MEMBER", "ROLE", "STATE", "ENDS", "SERIAL"]);
     for c in &listing.certificates {
         let (label, tone) = state(c);
-        let (name, role) = (c.identity.name.as_str(), c.identity.role.as_str());
+        let (name, role) = (machine_of(c), c.identity.role.as_str());
         let (state, ends) = (Cell::with_tone(label, tone), format_time_with_age(c.not_after, now));
         table.push_row(vec![
             name.into(),
@@ -372,15 +395,21 @@ fn list_certificates_and_invitations(ctx: &CliContext, dir: &Path) -> Result<Exi
     }
     ctx.out.print(&text)?;
     for warning in warnings {
-        eprintln!("warning: {warning}; {}", Tierce::PkiRotate);
+        eprintln!("warning: {warning}; {}", Tierce::Status);
     }
     Ok(Exit::Ok)
 }
 
-/// Maps each identity URI to the serial of its most recent unrevoked certificate.
+fn machine_of(c: &IssuedCertInfo) -> String {
+    c.node
+        .as_ref()
+        .map_or_else(|| c.identity.name.to_string(), |node| format!("{}/{node}", c.identity.name))
+}
+
+/// Maps each machine to the serial of its most recent unrevoked certificate.
 fn current_serial_by_identity(certificates: &[IssuedCertInfo]) -> BTreeMap<String, &Serial> {
     let live = certificates.iter().filter(|c| !c.is_revoked);
-    live.map(|c| (c.identity.to_uri(), &c.serial)).collect()
+    live.map(|c| (machine_of(c), &c.serial)).collect()
 }
 
 fn certificate_state_label(
@@ -451,16 +480,25 @@ fn rotate_certificate(ctx: &CliContext, args: &RotateArgs) -> Result<Exit, Failu
         }
         _ => {
             let config = load_local_config(" rotate")?;
-            let (ca, dir) = (config.ca_dir.clone(), config.pki_dir());
-            let others = config.members.iter().filter(|m| m.name != config.site);
-            let addresses =
-                others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES_PER_LIST).collect();
-            let (member_dir, dir) =
-                if ca.is_some() { (Some(dir), None) } else { (None, Some(dir)) };
-            return rotate_certificate(ctx, &RotateArgs { ca, member_dir, dir, addresses });
+            let info = rotate_local_key(&config)?;
+            return print_certificate(ctx, &info, &config.pki_dir(), "renewed");
         }
     };
     print_certificate(ctx, &info, dir, "renewed")
+}
+
+/// The nodes of a site may share a key, which must stay valid for the others. So each node asks for
+/// a key under its own name.
+fn rotate_local_key(config: &Config) -> Result<CertInfo, Failure> {
+    let host_name = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let node_name = || config.node.clone().unwrap_or_else(|| host_name().trim().to_owned());
+    let (node, dir) = (config.cluster.is_some().then(node_name), config.pki_dir());
+    if let Some(ca) = config.current_ca_dir() {
+        let rotated = open_ca(ca)?.rotate_machine_credentials(&dir, node.as_deref());
+        return rotated.map_err(|e| pki_failure(&e));
+    }
+    block_on(join::replace_machine_key(&dir, node, &config.authority_addresses()))?
+        .map_err(|e| join_failure(&e))
 }
 
 fn show_member_certificate(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
@@ -576,6 +614,7 @@ mod tests {
         let now = UNIX_EPOCH + Duration::from_hours(1_000_000);
         let issued = |serial: &str, days: u64, revoked: bool| IssuedCertInfo {
             identity: Identity::new("shop", Role::Site, "paris").unwrap(),
+            node: None,
             serial: serial.parse().unwrap(),
             not_after: now + Duration::from_hours(days * 24),
             is_revoked: revoked,
@@ -585,12 +624,7 @@ mod tests {
         let states: Vec<&str> = all
             .iter()
             .map(|c| {
-                certificate_state_label(
-                    c,
-                    in_use.get(&c.identity.to_uri()) == Some(&&c.serial),
-                    now,
-                )
-                .0
+                certificate_state_label(c, in_use.get(&machine_of(c)) == Some(&&c.serial), now).0
             })
             .collect();
         assert_eq!(states, ["replaced", "ending", "revoked"]);

@@ -97,6 +97,7 @@ fn format_status(view: &StatusView, ctx: &CliContext, now: SystemTime) -> String
     section("OTHER PROBLEMS", &format_findings(view.findings.get(1..).unwrap_or_default(), colour));
     section("WARNINGS", &format_warnings(view));
     section("MEMBERS", &members_table(&view.members, wide).render(colour));
+    section("CERTIFICATES", &certificates_table(view, wide).render(colour));
     section("TICKETS", &tickets_table(&view.tickets, wide, now).render(colour));
     section("COPIES", &copies_table(&view.tickets).render(colour));
     let headroom = view.members.iter().filter_map(|member| {
@@ -208,6 +209,32 @@ pub(crate) fn members_table(members: &[MemberView], wide: bool) -> Table {
             Cell::with_tone(same.unwrap_or_default(), tone),
             m.refusal_reason.as_ref().into(),
             addresses.into(),
+        ]);
+    }
+    table
+}
+
+fn certificates_table(view: &StatusView, wide: bool) -> Table {
+    let mut table = Table::new(&["MEMBER", "NODE", "ENDS", "AUTHORITY", "KEY"]);
+    for c in &view.certificates {
+        let days = c.days_left.abs().floor();
+        let ends = if c.is_not_yet_valid {
+            Cell::with_tone("not valid yet", Tone::Warn)
+        } else if c.days_left > 0.0 {
+            format!("in {days:.0} days").into()
+        } else {
+            Cell::with_tone(&format!("{days:.0} days ago"), Tone::Bad)
+        };
+        let authority = view
+            .authority
+            .as_ref()
+            .filter(|at| at.site == c.member && (c.node.is_none() || at.node == c.node));
+        table.push_row(vec![
+            (&c.member).into(),
+            c.node.as_ref().into(),
+            ends,
+            authority.map(|at| format!("at {at}")).into(),
+            if wide { &c.key } else { "" }.into(),
         ]);
     }
     table

@@ -13,6 +13,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod alerts;
+mod authority;
 mod check;
 mod data;
 mod derive;

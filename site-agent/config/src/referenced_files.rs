@@ -67,7 +67,7 @@ pub fn check_referenced_files(config: &Config, file: &Path) -> Vec<Diagnostic> {
         }
         Ok(_) | Err(_) => {}
     }
-    if let Some(dir) = &config.ca_dir
+    if let Some(dir) = config.current_ca_dir()
         && let Some(CaProblem { reason, hint }) = diagnose_ca_dir(dir, &pki)
     {
         let message = format!("{reason}: no member can join, and no certificate is renewed");

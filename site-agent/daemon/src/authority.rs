@@ -1,15 +1,19 @@
 //! Serves joins and enforces revocations for the tenant's certificate authority.
 
-use std::time::Duration;
-
 use tierce_config::Config;
-use tierce_link::limits::MAX_ADDRESSES_PER_LIST;
 use tierce_link::{Ca, IdentityError, JoinError, Link, LinkError, PkiError};
-use tierce_member::{CaMigrationRefusal, Host, MemberHandle};
-use tierce_remedy::Tierce;
 use tierce_store::secret;
+use tierce_ticket::limits::MAX_KEY_LIST_BYTES;
 
-use crate::format::format_duration;
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyListError {
+    #[error("this site has no vote, or reaches no majority")]
+    NoMajority,
+    #[error("the list of keys would exceed {MAX_KEY_LIST_BYTES} bytes")]
+    TooLarge,
+    #[error("the ledger has not confirmed the change: {0}")]
+    NotCommitted(String),
+}
 
 /// A failure to update this member's certificate or revocation list.
 #[derive(Debug, thiserror::Error)]
@@ -24,30 +28,10 @@ pub(crate) enum CertificateError {
     Join(#[from] JoinError),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
-    #[error(
-        "the certificate expires in {} and was not renewed: {cause}; next: {}",
-        format_duration(*.remaining), Tierce::PkiRotate
-    )]
-    NotRenewed { remaining: Duration, cause: Box<Self> },
-}
-
-/// Starts serving invitations and, at the site that has the CA directory, joins and renewals.
-///
-/// Also makes the member refuse a switch to another certificate authority if this site is the
-/// authority itself, or if it has several nodes. The switch would reach only this node, and the
-/// other nodes would keep their old certificates.
-pub(crate) fn set_up_certificate_services(
-    host: &Host,
-    member: &MemberHandle,
-    config: &Config,
-    has_nodes: bool,
-) {
-    if has_nodes {
-        let _ = member.refuse_ca_migration_offers(CaMigrationRefusal::SeveralNodes);
-    } else if config.ca_dir.is_some() {
-        let _ = member.refuse_ca_migration_offers(CaMigrationRefusal::HasAuthority);
-    }
-    serve_invitations_and_joins(host.link(), config);
+    #[error(transparent)]
+    KeyList(#[from] KeyListError),
+    #[error("the ring's new key cannot be stored: {0}")]
+    RingKey(std::io::Error),
 }
 
 /// Deletes the invitations of machines that agent.toml no longer lists, because invitations contain
@@ -66,7 +50,7 @@ pub(crate) fn withdraw_stale_invitations(config: &Config) {
 pub(crate) fn serve_invitations_and_joins(link: &Link, config: &Config) {
     withdraw_stale_invitations(config);
     link.serve_invitation_setups(&config.invitations_dir());
-    let Some(dir) = &config.ca_dir else { return };
+    let Some(dir) = config.current_ca_dir() else { return };
     let key_check = secret::check_permissions(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
     let served = key_check.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
     let served = served.and_then(|ca| link.serve_joins(ca).map_err(|e| e.to_string()));
@@ -83,7 +67,11 @@ pub(crate) async fn update_revocation_list(
     config: &Config,
 ) -> Result<(), CertificateError> {
     let tenant = parse_tenant(config)?;
-    let is_newer = if let Some(dir) = config.ca_dir.clone() {
+    let local = config.clone();
+    let find_authority =
+        move || (local.current_ca_dir().map(ToOwned::to_owned), local.authority_addresses());
+    let (dir, addresses) = tokio::task::spawn_blocking(find_authority).await?;
+    let is_newer = if let Some(dir) = dir {
         let pki = config.pki_dir();
         let is_newer =
             tokio::task::spawn_blocking(move || Ca::open(&dir)?.sync_crl_with_member(&pki))
@@ -93,7 +81,7 @@ pub(crate) async fn update_revocation_list(
         }
         is_newer
     } else {
-        match link.fetch_and_enforce_crl(&tenant, &other_member_addresses(config)).await {
+        match link.fetch_and_enforce_crl(&tenant, &addresses).await {
             Ok(is_newer) => is_newer,
             Err(JoinError::Pki(e @ PkiError::MissingRevocations { .. })) => return Err(e.into()),
             Err(error) => {
@@ -106,11 +94,6 @@ pub(crate) async fn update_revocation_list(
         tracing::info!("certificate revocation list updated");
     }
     Ok(())
-}
-
-pub(crate) fn other_member_addresses(config: &Config) -> Vec<String> {
-    let others = config.members.iter().filter(|m| m.name != config.site);
-    others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES_PER_LIST).collect()
 }
 
 pub(crate) fn parse_tenant(config: &Config) -> Result<tierce_link::Tenant, IdentityError> {

@@ -458,6 +458,7 @@ pub(crate) fn describe_event(
         }
         RegistryEvent::AttributeSet { .. }
         | RegistryEvent::RecordUpdated { .. }
+        | RegistryEvent::KeyListChanged
         | RegistryEvent::StartCleared { .. }
         | RegistryEvent::Skipped { .. } => return None,
     })

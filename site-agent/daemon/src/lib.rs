@@ -17,6 +17,7 @@
 //! | [`routes`] | announces the routes of tickets through built-in speakers or a running daemon |
 //! | `snapshot`, `view` | a snapshot of the member's state, and its presentation to operators |
 //! | `copy_facts` | the ledger state that the task of a data copy needs |
+//! | `keys` | keeps the ledger's list of keys current, and renews certificates |
 //! | `control` | the control socket |
 //! | `alerts` | sends events to the configured alert hooks |
 //! | `history` | stores ledger decisions for queries |
@@ -47,6 +48,7 @@ mod handler;
 mod health;
 mod heap;
 mod history;
+mod keys;
 pub mod limits;
 mod metrics;
 mod outage_timing;

@@ -256,7 +256,7 @@ fn foreign_ca_certificate_is_refused_and_logged_by_both_sites() {
 }
 
 #[test]
-fn expired_certificate_is_refused_and_raises_alarm() {
+fn expired_certificate_of_unlisted_key_is_refused_and_explained() {
     if !has_root_and_dummy_agent() {
         return;
     }
@@ -270,12 +270,12 @@ fn expired_certificate_is_refused_and_raises_alarm() {
         cluster.start_agent(site);
     }
     for site in [paris, rome] {
-        wait_for_log(&cluster, site, "expired; check the wall clocks, then rotate");
+        wait_for_log(&cluster, site, "expired; check the wall clocks, then invite");
     }
-    let status =
-        wait_for_status(&cluster, rome, "an alarm", |s| alarms_json(s).contains("certificate"));
-    assert!(alarms_json(&status).contains("was not renewed"), "{status:#}");
-    assert!(alarms_json(&status).contains("next: tierce pki rotate"), "{status:#}");
+    let status = wait_for_status(&cluster, rome, "the refusal is explained", |s| {
+        str_field(s, "summary").contains("refuses the certificate of rome: it has expired")
+    });
+    assert!(str_field(&status, "next").contains("tierce invite rome"), "{status:#}");
     assert!(status["certificate_days"].as_f64() <= Some(0.0), "{status:#}");
     // The agent loads a rotated certificate at its next start, and is accepted again.
     let ca = Ca::open(&cluster.temp_path("ca")).expect("an authority");

@@ -124,6 +124,11 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
             &[],
         )
     }),
+    long_rust_test_job("twenty-years", "plays twenty years on shifted clocks", |cx| {
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+        tests.env("TIERCE_SEED", cx.settings.long_run_seed.to_string());
+        nextest::run_and_record_results(cx, tests.args(["-E", "test(/^twenty_years::/)"]), &[])
+    }),
     long_job_requiring_root("dba-day", "plays a DBA's events on three SQL stores", |cx| {
         let seed = cx.settings.long_run_seed.to_string();
         parts::run_machine_tests(

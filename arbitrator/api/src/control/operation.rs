@@ -173,7 +173,12 @@ pub enum ControlOp {
     RemoveMember {
         member: String,
     },
-    /// This site creates a new certificate authority and moves all members to it.
+    /// Ends all trust in a former node of this site, and replaces the secrets that it knew.
+    RetireNode {
+        node: String,
+    },
+    /// This site creates a new certificate authority and moves all members to it. If the site of
+    /// the old authority is not connected, it is removed.
     NewAuthority,
     /// This site continues alone, because all other members are permanently lost. `unsigned` allows
     /// this even if the site lacks the directory of the certificate authority. It then cannot sign

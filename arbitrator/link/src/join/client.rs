@@ -23,7 +23,8 @@ use crate::error::{LinkError, Refusal};
 use crate::identity::Tenant;
 use crate::limits::{JOIN_TIMEOUT, MAX_JOIN_MESSAGE_BYTES, TenantQuota};
 use crate::pki::{
-    CERT_FILE, CertInfo, Fingerprint, MemberCredentials, PkiError, write_member_credentials,
+    CERT_FILE, CertInfo, Fingerprint, KeyList, MemberCredentials, PkiError,
+    write_member_credentials,
 };
 use crate::request_client::{RequestError, connect_and_request};
 use crate::tls::{self, ServerTrust, TenantTls};
@@ -111,6 +112,18 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
     if dir.join(CERT_FILE).exists() {
         return Err(JoinError::AlreadyJoined(dir.into()));
     }
+    join_replacing_key(invitation, dir).await
+}
+
+/// Like [`join`], but overwrites the credentials in `dir`.
+///
+/// # Errors
+///
+/// Fails like `join`, except that `dir` may have a certificate.
+pub async fn join_replacing_key(
+    invitation: &JoinString,
+    dir: &Path,
+) -> Result<CertInfo, JoinError> {
     let tenant = &invitation.identity.tenant;
     let (key, csr) = generate_key_and_csr()?;
     let request = CredentialRequest::Join {
@@ -125,7 +138,7 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
     let (response, address) =
         request_from_any_address(&invitation.addresses, tenant, &trust, None, &request).await?;
     let grant = VerifiedCertificate::from_response(response, &address)?;
-    if Fingerprint::compute(&grant.ca) != invitation.ca_fingerprint {
+    if Fingerprint::of_public_key(&grant.ca) != invitation.ca_fingerprint {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
     if grant.info.identity != invitation.identity {
@@ -172,13 +185,28 @@ pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> 
 /// Fails if `dir` cannot be read or written, no server is reachable, the renewal is refused, or the
 /// returned certificate does not match the request.
 pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
+    replace_machine_key(dir, None, addresses).await
+}
+
+/// Like [`renew_certificate`]. `node` gives a node that shared its site's key a key of its own.
+///
+/// # Errors
+///
+/// Fails like `renew_certificate`.
+pub async fn replace_machine_key(
+    dir: &Path,
+    node: Option<String>,
+    addresses: &[String],
+) -> Result<CertInfo, JoinError> {
     let tls = load_tls(dir).await?;
     let (key, csr) = generate_key_and_csr()?;
     let (response, address) =
-        request_as_member(&tls, addresses, &CredentialRequest::Renew { csr }).await?;
-    let grant = VerifiedCertificate::from_response(response, &address)?;
+        request_as_member(&tls, addresses, &CredentialRequest::Renew { node, csr }).await?;
+    let mut grant = VerifiedCertificate::from_response(response, &address)?;
+    // Any member could have answered, and only the ledger may change a member's list.
+    grant.key_list = None;
     let member = load_credentials(dir).await?;
-    if grant.ca != *member.ca_cert {
+    if Fingerprint::of_public_key(&grant.ca) != Fingerprint::of_public_key(&member.ca_cert) {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
     if grant.info.identity != member.cert_info.identity {
@@ -189,6 +217,31 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
     }
     let dir = dir.to_owned();
     run_blocking(move || grant.write_credentials(&dir, &key, &address)).await
+}
+
+/// Asks the authority for a join string with which `node` of this machine's site gets its own key.
+///
+/// # Errors
+///
+/// Fails if `dir` cannot be read, no server is reachable, or the authority refuses.
+pub async fn request_node_invitation(
+    dir: &Path,
+    node: &str,
+    ttl: Duration,
+    addresses: &[String],
+) -> Result<JoinString, JoinError> {
+    let tls = load_tls(dir).await?;
+    let request = CredentialRequest::InviteNode { node: node.to_owned(), ttl };
+    let (response, address) = request_as_member(&tls, addresses, &request).await?;
+    let invitation = match response {
+        CredentialResponse::Invitation(text) => text.parse::<JoinString>().ok(),
+        CredentialResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
+        _ => None,
+    };
+    match invitation.filter(|i| i.ca_fingerprint == Fingerprint::of_public_key(&tls.ca_cert)) {
+        Some(invitation) => Ok(JoinString { addresses: vec![address], ..invitation }),
+        None => Err(JoinError::InvalidResponse { address, reason: "expected an invitation" }),
+    }
 }
 
 async fn load_credentials(dir: &Path) -> Result<MemberCredentials, PkiError> {
@@ -244,51 +297,7 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
             Ok(run_blocking(store).await?)
         }
         CredentialResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
-        CredentialResponse::Granted { .. } | CredentialResponse::Setup(_) => {
-            Err(JoinError::InvalidResponse { address, reason: "expected a revocation list" })
-        }
-    }
-}
-
-/// The key that a member generates when the cluster moves to a new certificate authority. It stays
-/// in memory until that authority has issued a certificate for it.
-#[derive(Debug)]
-pub struct KeyAwaitingCertificate {
-    key: KeyPair,
-    /// The certificate signing request for the key, DER-encoded.
-    pub csr: Vec<u8>,
-}
-
-impl KeyAwaitingCertificate {
-    /// Generates a key pair and its certificate signing request.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cryptographic library cannot generate the key or sign the request.
-    pub fn new() -> Result<Self, PkiError> {
-        generate_key_and_csr().map(|(key, csr)| Self { key, csr })
-    }
-
-    /// Replaces the CA certificate, certificate and key in `dir`. The member's identity must not
-    /// change.
-    pub(crate) fn install_with_certificate(
-        self,
-        dir: &Path,
-        ca: Vec<u8>,
-        cert: Vec<u8>,
-    ) -> Result<(), JoinError> {
-        let address = "the new authority".to_owned();
-        let grant = VerifiedCertificate::from_response(
-            CredentialResponse::Granted { cert, ca, crl: None },
-            &address,
-        )?;
-        if grant.info.identity != MemberCredentials::load(dir)?.cert_info.identity {
-            return Err(JoinError::InvalidResponse {
-                address,
-                reason: "the certificate belongs to another member",
-            });
-        }
-        grant.write_credentials(dir, &self.key, &address).map(drop)
+        _ => Err(JoinError::InvalidResponse { address, reason: "expected a revocation list" }),
     }
 }
 
@@ -296,16 +305,17 @@ struct VerifiedCertificate {
     cert: Vec<u8>,
     ca: Vec<u8>,
     crl: Option<Vec<u8>>,
+    key_list: Option<KeyList>,
     info: CertInfo,
 }
 
 impl VerifiedCertificate {
     fn from_response(response: CredentialResponse, address: &str) -> Result<Self, JoinError> {
         let invalid = |reason| JoinError::InvalidResponse { address: address.to_owned(), reason };
-        let (cert, ca, crl) = match response {
-            CredentialResponse::Granted { cert, ca, crl } => (cert, ca, crl),
+        let (cert, ca, crl, key_list) = match response {
+            CredentialResponse::Granted { cert, ca, crl, key_list } => (cert, ca, crl, key_list),
             CredentialResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
-            CredentialResponse::Crl(_) | CredentialResponse::Setup(_) => {
+            _ => {
                 return Err(invalid("expected a certificate"));
             }
         };
@@ -318,7 +328,8 @@ impl VerifiedCertificate {
         if !is_signed {
             return Err(invalid("the authority did not sign the certificate"));
         }
-        Ok(Self { cert, ca, crl, info })
+        let key_list = key_list.filter(|list| list.has_authority(&ca));
+        Ok(Self { cert, ca, crl, key_list, info })
     }
 
     fn write_credentials(
@@ -336,7 +347,14 @@ impl VerifiedCertificate {
             });
         }
         let cert_pem = crate::pki::certificate_pem(&self.cert);
-        write_member_credentials(dir, &self.ca, &cert_pem, &key_pem, self.crl.as_deref())?;
+        write_member_credentials(
+            dir,
+            &self.ca,
+            &cert_pem,
+            &key_pem,
+            self.crl.as_deref(),
+            self.key_list.as_ref(),
+        )?;
         Ok(self.info)
     }
 }
@@ -379,8 +397,8 @@ async fn request_from_any_address(
     validate_addresses(addresses).map_err(|e| JoinError::InvalidAddresses(e.diagnose()))?;
     let bytes =
         request.encode().ok_or_else(|| LinkError::Tls("a request cannot be encoded".into()))?;
-    let refusal_retries = if request.redeems_invitation() { MAX_REFUSAL_RETRIES } else { 0 };
-    let mut last_refusal = None;
+    let refusal_retries = if request.is_part_of_setup() { MAX_REFUSAL_RETRIES } else { 0 };
+    let (mut last_refusal, mut bystander_refusal) = (None, None);
     let mut failed_attempts = Vec::new();
     for address in addresses {
         let targets: Vec<SocketAddr> = match timeout(JOIN_TIMEOUT, lookup_host(address)).await {
@@ -412,6 +430,13 @@ async fn request_from_any_address(
             let address = address.clone();
             match (verify_failure.get(), failure) {
                 (Some(Refusal::WrongCa), _) => last_refusal = Some(JoinError::WrongCa { address }),
+                // These refusals must not hide the answer of the machine that has the authority.
+                (
+                    None,
+                    RequestError::Refused(
+                        refusal @ (Refusal::JoinNotServed | Refusal::UnknownTenant),
+                    ),
+                ) => bystander_refusal = Some(JoinError::HandshakeRefused { address, refusal }),
                 (Some(refusal), _) | (None, RequestError::Refused(refusal)) => {
                     last_refusal = Some(JoinError::HandshakeRefused { address, refusal });
                 }
@@ -425,6 +450,7 @@ async fn request_from_any_address(
         }
     }
     Err(last_refusal
+        .or(bystander_refusal.filter(|_| failed_attempts.is_empty()))
         .unwrap_or(JoinError::Unreachable { failed_attempts: failed_attempts.join("; ") }))
 }
 

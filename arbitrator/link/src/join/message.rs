@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
+use crate::pki::KeyList;
 use crate::pki::invitation::{JoinRefusal, Secret};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,8 +17,10 @@ pub enum CredentialRequest {
         /// A DER-encoded certificate signing request. Only its public key is used.
         csr: Vec<u8>,
     },
-    /// Requests a new certificate for the identity in the client certificate of the TLS handshake.
+    /// Requests a certificate for a key that replaces the client's key.
     Renew {
+        /// Set by a node that has shared its site's key so far.
+        node: Option<String>,
         /// A DER-encoded certificate signing request. Only its public key is used.
         csr: Vec<u8>,
     },
@@ -29,6 +32,8 @@ pub enum CredentialRequest {
         /// Chosen at random by the client. A repeated request gets the same response.
         idempotency_key: [u8; 16],
     },
+    /// Requests a join string for another node of the client's site.
+    InviteNode { node: String, ttl: std::time::Duration },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +45,7 @@ pub enum CredentialResponse {
         ca: Vec<u8>,
         /// The DER-encoded certificate revocation list, or `None` if nothing was ever revoked.
         crl: Option<Vec<u8>>,
+        key_list: Option<KeyList>,
     },
     /// The DER-encoded certificate revocation list, or `None` if nothing was ever revoked.
     Crl(Option<Vec<u8>>),
@@ -47,11 +53,13 @@ pub enum CredentialResponse {
     /// The invited machine's configuration, keys and certificate, encrypted with a key derived from
     /// the invitation's secret.
     Setup(Vec<u8>),
+    /// A join string in its text form.
+    Invitation(String),
 }
 
 impl CredentialRequest {
-    pub(super) fn redeems_invitation(&self) -> bool {
-        matches!(self, Self::Join { .. } | Self::FetchSetup { .. })
+    pub(super) fn is_part_of_setup(&self) -> bool {
+        matches!(self, Self::Join { .. } | Self::FetchSetup { .. } | Self::InviteNode { .. })
     }
 
     pub fn encode(&self) -> Option<Vec<u8>> {
@@ -108,10 +116,15 @@ mod tests {
         let invited = Box::new(identity.clone());
         let samples = vec![
             CredentialRequest::Join { identity, secret, csr: vec![1, 2, 3] }.encode().unwrap(),
-            CredentialRequest::Renew { csr: vec![7; 40] }.encode().unwrap(),
-            CredentialResponse::Granted { cert: vec![1], ca: vec![2], crl: Some(vec![3]) }
-                .encode()
-                .unwrap(),
+            CredentialRequest::Renew { node: None, csr: vec![7; 40] }.encode().unwrap(),
+            CredentialResponse::Granted {
+                cert: vec![1],
+                ca: vec![2],
+                crl: Some(vec![3]),
+                key_list: None,
+            }
+            .encode()
+            .unwrap(),
             CredentialResponse::Refused(JoinRefusal::WrongName { invited }).encode().unwrap(),
         ];
         bolero::check!().for_each(|bytes: &[u8]| {

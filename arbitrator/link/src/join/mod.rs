@@ -6,9 +6,9 @@
 //! authority's directory can serve joins. It must present a certificate from that authority before
 //! the secret is sent to it.
 //!
-//! Renewal works the same way, but the member presents its current certificate instead of a string.
-//! So a certificate can be replaced while the daemon runs: [`renew_certificate`], then reload the
-//! tenant.
+//! A member replaces its key in the same way, but presents its current key instead of a string:
+//! [`renew_certificate`], then reload the tenant. New dates for the same key need no request,
+//! because they arrive in the [`KeyList`](crate::pki::KeyList).
 //!
 //! An [`Invitation`] also brings the configuration, and lets a node join its own site.
 //!
@@ -21,7 +21,8 @@ mod setup;
 
 pub(crate) use client::run_blocking;
 pub use client::{
-    JoinError, KeyAwaitingCertificate, fetch_crl, fetch_setup, join, renew_certificate,
+    JoinError, fetch_crl, fetch_setup, join, join_replacing_key, renew_certificate,
+    replace_machine_key, request_node_invitation,
 };
 pub use message::{CredentialRequest, CredentialResponse};
 pub use setup::Invitation;

@@ -155,14 +155,26 @@ fn answer_credential_request(
             Ok(crl) => return Some(CredentialResponse::Crl(crl)),
             Err(_) => Err(JoinRefusal::Internal),
         },
-        (Some(CredentialRequest::Renew { .. }), None) => Err(JoinRefusal::NoCertificate),
-        (Some(CredentialRequest::Renew { csr }), Some(client_cert)) => {
-            ca?.renew_certificate(client_cert, &csr)
+        (Some(CredentialRequest::Renew { .. } | CredentialRequest::InviteNode { .. }), None) => {
+            Err(JoinRefusal::NoCertificate)
+        }
+        (Some(CredentialRequest::Renew { node, csr }), Some(client_cert)) => {
+            ca?.renew_certificate(client_cert, node.as_deref(), &csr)
+        }
+        (Some(CredentialRequest::InviteNode { node, ttl }), Some(client_cert)) => {
+            // The client enters the address at which it has reached this server.
+            let addresses = ["authority.invalid:1".to_owned()];
+            match ca?.invite_node_for(client_cert, &node, &addresses, ttl) {
+                Ok(invitation) => {
+                    return Some(CredentialResponse::Invitation(invitation.to_string()));
+                }
+                Err(refusal) => Err(refusal),
+            }
         }
     };
     Some(match granted {
-        Ok(CertificateGrant { cert_der: cert, ca_cert_der: ca, crl_der: crl }) => {
-            CredentialResponse::Granted { cert, ca, crl }
+        Ok(CertificateGrant { cert_der: cert, ca_cert_der: ca, crl_der: crl, key_list }) => {
+            CredentialResponse::Granted { cert, ca, crl, key_list }
         }
         Err(refusal) => CredentialResponse::Refused(refusal),
     })
@@ -173,9 +185,9 @@ fn counter_for_response<'a>(
     counters: &'a Counters,
 ) -> &'a AtomicU64 {
     match response {
-        CredentialResponse::Granted { .. } | CredentialResponse::Setup(_) => {
-            &counters.joins_granted
-        }
+        CredentialResponse::Granted { .. }
+        | CredentialResponse::Setup(_)
+        | CredentialResponse::Invitation(_) => &counters.joins_granted,
         CredentialResponse::Crl(_) => &counters.crls_served,
         CredentialResponse::Refused(_) => &counters.joins_refused,
     }

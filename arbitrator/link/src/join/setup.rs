@@ -68,7 +68,7 @@ impl Invitation {
         let invitation = Self(JoinString {
             identity: invited,
             addresses,
-            ca_fingerprint: Fingerprint::compute(&inviter.ca_cert),
+            ca_fingerprint: Fingerprint::of_public_key(&inviter.ca_cert),
             secret,
             expires_at: UNIX_EPOCH + Duration::from_secs(expires_at),
         });

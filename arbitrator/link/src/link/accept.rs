@@ -16,11 +16,10 @@ use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::conn::{self, ConnectionIo, PeerConnection, read_hello};
-use super::crl_exchange;
 use super::hello::{AcceptedDial, ConnectionOrigin, DialSeq, Hello, IncarnationId};
 use super::state::LinkState;
-use super::{LinkEvent, STANDBY_ALPN};
-use crate::alpn::CRL_EXCHANGE_ALPN;
+use super::{LinkEvent, STANDBY_ALPN, crl_exchange, key_exchange};
+use crate::alpn::{CRL_EXCHANGE_ALPN, KEY_EXCHANGE_ALPN};
 use crate::counters::Counters;
 use crate::error::{Refusal, RefusedBy, classify_handshake_error};
 use crate::identity::{Identity, Name, Role, Tenant};
@@ -138,7 +137,7 @@ async fn accept_and_serve(
             }
         }
         ConnectionKind::Join { tenant, client_cert } => {
-            let ca = lock(&state.authorities).get(&tenant).cloned();
+            let ca = state.served_authority(&tenant);
             let invitations = state.invitations_dir.get().cloned();
             let existing = tokio::task::spawn_blocking(|| invitations.filter(|dir| dir.is_dir()));
             let Ok(Ok(invitations)) = timeout(handshake_timeout, existing).await else {
@@ -191,6 +190,13 @@ async fn accept_and_serve(
             let _ = relay::serve_connection(quic, socket).await; // the relaying node reports errors
             Ok(())
         }
+        ConnectionKind::KeyExchange => {
+            let permit = state.follower_connection_permits.try_acquire();
+            let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
+            drop(guard);
+            key_exchange::serve_connection(state, quic).await;
+            Ok(())
+        }
         ConnectionKind::LeaseQuery { site } => {
             let handler = state.lease_query_handler.get().cloned();
             let handler = handler.ok_or_else(|| refuse(Refusal::NoCommonVersion, None))?;
@@ -226,6 +232,7 @@ enum ConnectionKind {
     },
     /// Another node of this member's site forwards a control command.
     ControlRelay,
+    KeyExchange,
     LeaseQuery {
         site: Identity,
     },
@@ -243,7 +250,7 @@ fn authorize_connection(
     let tenant = tenant.ok_or((Refusal::UnknownTenant, None))?;
     // The tenant may have been removed since the handshake began.
     let tls = state.tenants.get(&tenant).ok_or((Refusal::UnknownTenant, None))?;
-    let client_cert = peer_certificate(quic);
+    let client_cert = peer_certificate(quic).map(|presented| tls.authentic_certificate(presented));
     if let Some(info) = &client_cert
         && info.identity.tenant != tenant
     {
@@ -268,14 +275,19 @@ fn authorize_connection(
         (Some(alpn), _) if alpn == CRL_EXCHANGE_ALPN => Ok(ConnectionKind::CrlExchange { tls }),
         (Some(_), None) => Err((Refusal::NoCertificate, None)),
         (Some(alpn), Some(info))
-            if ![REPORT_PROTOCOL.alpn, LEASE_PROTOCOL.alpn, RELAY_PROTOCOL.alpn]
-                .contains(&&alpn[..])
+            if ![
+                REPORT_PROTOCOL.alpn,
+                LEASE_PROTOCOL.alpn,
+                RELAY_PROTOCOL.alpn,
+                KEY_EXCHANGE_ALPN,
+            ]
+            .contains(&&alpn[..])
                 && info.identity.name == tls.local_cert.identity.name =>
         {
             Err((Refusal::NameMismatch, Some(info.identity)))
         }
         // The handshake checked revocation too, but the CRL may have been reloaded since.
-        (Some(_), Some(info)) if tls.crl_revokes(&info) => {
+        (Some(_), Some(info)) if tls.is_revoked_or_retired(&info) => {
             Err((Refusal::Revoked, Some(info.identity)))
         }
         (Some(alpn), Some(peer)) if alpn == STANDBY_ALPN => {
@@ -285,11 +297,16 @@ fn authorize_connection(
             site if site.role == Role::Site => Ok(ConnectionKind::ReportRequest { site, tls }),
             other => Err((Refusal::NameMismatch, Some(other))),
         },
-        (Some(alpn), Some(peer)) if alpn == LEASE_PROTOCOL.alpn || alpn == RELAY_PROTOCOL.alpn => {
+        (Some(alpn), Some(peer))
+            if [LEASE_PROTOCOL.alpn, RELAY_PROTOCOL.alpn, KEY_EXCHANGE_ALPN]
+                .contains(&&alpn[..]) =>
+        {
             match peer.identity {
                 site if site == tls.local_cert.identity && site.role == Role::Site => {
                     Ok(if alpn == RELAY_PROTOCOL.alpn {
                         ConnectionKind::ControlRelay
+                    } else if alpn == KEY_EXCHANGE_ALPN {
+                        ConnectionKind::KeyExchange
                     } else {
                         ConnectionKind::LeaseQuery { site }
                     })

@@ -32,14 +32,14 @@ fn local_crl_der(tls: &TenantTls) -> Vec<u8> {
 
 /// Returns `None` if the exchange fails or times out.
 pub(super) async fn swap_crls_with_peer(
-    state: &LinkState,
+    state: &Arc<LinkState>,
     tenant: &Tenant,
     remote: SocketAddr,
 ) -> Option<()> {
     let tls = state.tenants.get(tenant)?;
     let trust = ServerTrust::PinnedCa {
         tenant: tenant.clone(),
-        ca_fingerprint: Fingerprint::compute(&tls.ca_cert),
+        ca_fingerprint: Fingerprint::of_public_key(&tls.ca_cert),
     };
     let (config, _) = tls::client_config(trust, None, vec![CRL_EXCHANGE_ALPN.to_vec()]).ok()?;
     let config = transport::client_config(config, state.dialler_transport_config.clone()).ok()?;
@@ -59,7 +59,7 @@ pub(super) async fn swap_crls_with_peer(
 
 /// The client is unauthenticated; its CRL is trusted only because of the authority's signature.
 pub(super) async fn serve_connection(
-    state: &LinkState,
+    state: &Arc<LinkState>,
     conn: quinn::Connection,
     tls: Arc<TenantTls>,
 ) {
@@ -79,29 +79,21 @@ pub(super) async fn serve_connection(
 
 /// Stores and enforces `peer_crl`, if the authority has signed it and it is newer than the local
 /// CRL.
-async fn adopt_peer_crl_if_newer(state: &LinkState, tls: Arc<TenantTls>, peer_crl: Vec<u8>) {
+async fn adopt_peer_crl_if_newer(state: &Arc<LinkState>, tls: Arc<TenantTls>, peer_crl: Vec<u8>) {
     if peer_crl.is_empty() || peer_crl == local_crl_der(&tls) {
         return;
     }
+    let (state_for_reload, tenant) = (state.clone(), tls.local_cert.identity.tenant.clone());
     let stored = spawn_blocking(move || {
         store_crl_if_newer(&tls.pki_dir, &tls.ca_cert, Some(&peer_crl))?;
-        tls.reload()
+        state_for_reload.reload_tenant(&tenant)
     });
     let reloaded = match stored.await {
-        Ok(Ok(reloaded)) => Arc::new(reloaded),
+        Ok(Ok(reloaded)) => reloaded,
         Ok(Err(error)) => return tracing::debug!("rejected a peer's revocation list: {error}"),
         Err(_) => return,
     };
     let local_identity = &reloaded.local_cert.identity;
-    if state
-        .tenants
-        .get(&local_identity.tenant)
-        .is_none_or(|old| old.local_cert.identity != *local_identity)
-    {
-        return;
-    }
-    state.tenants.insert(reloaded.clone());
-    state.close_revoked_connections(&reloaded);
     if reloaded.crl_revokes(&reloaded.local_cert) {
         let (peer, reason, by) = (Some(local_identity.clone()), Refusal::Revoked, RefusedBy::Peer);
         state.emit_refusal(LinkEvent::Refused { remote: None, peer, reason, refused_by: by });

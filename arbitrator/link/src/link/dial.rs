@@ -166,6 +166,7 @@ fn report_dial_failure(state: &LinkState, spec: &PeerToDial, failure: &DialFailu
     if reason == Refusal::ClonedMachine {
         state.record_clone(&spec.identity, None, None);
     }
+    state.record_dial_refusal(&spec.identity, reason, by);
     let is_stopped = reason == Refusal::Timeout && state.has_shut_down(&spec.identity);
     let (reason, by) = if is_stopped { (Refusal::Shutdown, RefusedBy::Peer) } else { (reason, by) };
     if by == RefusedBy::Local {
@@ -231,7 +232,8 @@ impl DialFailure {
         match self.reason {
             Refusal::Timeout => 0,
             Refusal::Other | Refusal::Unresolved => 1,
-            _ => 2,
+            Refusal::StandbyNode => 2,
+            _ => 3,
         }
     }
 }

@@ -15,9 +15,9 @@
 //!   no `Down` comes for the old one;
 //! - a `Down` always names the connection of the last `Up`;
 //! - frames come in order and once within one connection; a frame sent before a `Down` may be lost;
-//! - a certificate that expires does not end an open connection, so that expiry alone causes no
-//!   outage. The next handshake is refused. A revocation does end the connection, once the new
-//!   revocation list is loaded;
+//! - a certificate that expires does not end an open connection. The next handshake is refused only
+//!   if its key is not listed. A revocation or a retired key does end the connection, once the new
+//!   list is loaded;
 //! - datagrams may be lost. They are also dropped, and counted, when the event queue is more than
 //!   three quarters full. Frames instead wait for the reader, and flow control then makes the peer
 //!   wait.
@@ -29,6 +29,8 @@ mod conn;
 pub(crate) mod crl_exchange;
 mod dial;
 mod hello;
+mod key_exchange;
+mod keys;
 mod liveness;
 mod mtu_probe;
 mod rate_limited_socket;
@@ -53,10 +55,7 @@ use crate::counters::{Counters, CountersSnapshot, TenantCountersSnapshot};
 use crate::error::{DisconnectReason, LinkError, Refusal, RefusedBy, SendError};
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::identity::{Identity, Name, Tenant};
-use crate::join::{
-    JoinError, KeyAwaitingCertificate, fetch_crl, renew_certificate, run_blocking,
-    validate_addresses,
-};
+use crate::join::{JoinError, fetch_crl, run_blocking, validate_addresses};
 use crate::lease::LeaseQueryHandler;
 use crate::limits::{
     ConnectionTimers, MAX_FRAME_BYTES, MAX_TENANTS, QuicLinkSettings, TenantQuota,
@@ -66,6 +65,8 @@ use crate::report::ReportProvider;
 use crate::sync::lock;
 use crate::tls::{self, TenantTable, TenantTls};
 
+pub use key_exchange::{AuthorityOffer, NodeOffer};
+pub use keys::{CertificateRefusal, TrustState};
 use source::SourceSelector;
 use state::LinkState;
 
@@ -264,30 +265,14 @@ impl Link {
     }
 
     /// Reloads the tenant's credentials for new connections. Existing connections stay open, unless
-    /// the CRL now revokes the peer.
+    /// the peer is revoked or retired now.
     ///
     /// # Errors
     ///
     /// Fails if the tenant is not served, or if its credentials cannot be loaded or name another
     /// identity. The old credentials then stay in use.
     pub fn reload_tenant(&self, tenant: &Tenant) -> Result<CertInfo, LinkError> {
-        let unknown = || LinkError::UnknownTenant(tenant.clone());
-        let old = self.inner.tenants.get(tenant).ok_or_else(unknown)?;
-        let new = old.reload()?;
-        if new.local_cert.identity != old.local_cert.identity {
-            let (running, found) = (old.local_cert.identity.clone(), new.local_cert.identity);
-            return Err(LinkError::IdentityChanged {
-                running_identity: Box::new(running),
-                reloaded_identity: Box::new(found),
-            });
-        }
-        let new = Arc::new(new);
-        if !self.inner.tenants.compare_and_swap(&old, new.clone()) {
-            // A concurrent reload may have read a newer revocation list.
-            return self.reload_tenant(tenant);
-        }
-        self.inner.close_revoked_connections(&new);
-        Ok(new.local_cert.clone())
+        Ok(self.inner.reload_tenant(tenant)?.local_cert.clone())
     }
 
     /// Like [`Self::reload_tenant`], but a stalled disk does not block the caller's thread.
@@ -298,23 +283,6 @@ impl Link {
     pub async fn reload_tenant_async(&self, tenant: &Tenant) -> Result<CertInfo, LinkError> {
         let (link, tenant) = (self.clone(), tenant.clone());
         run_blocking(move || link.reload_tenant(&tenant)).await
-    }
-
-    /// Obtains a new certificate from one of `addresses`, and reloads the tenant.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the tenant is not served, no server grants the renewal, or the new credentials
-    /// cannot be stored or loaded.
-    pub async fn renew_certificate(
-        &self,
-        tenant: &Tenant,
-        addresses: &[String],
-    ) -> Result<CertInfo, JoinError> {
-        let unknown = || LinkError::UnknownTenant(tenant.clone());
-        let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir.clone();
-        renew_certificate(&dir, addresses).await?;
-        Ok(self.reload_tenant_async(tenant).await?)
     }
 
     /// Fetches the authority's revocation list from one of `addresses`. If it is newer than the
@@ -335,38 +303,6 @@ impl Link {
             self.reload_tenant_async(tenant).await?;
         }
         Ok(is_newer)
-    }
-
-    /// Installs DER-encoded certificates of a new authority, with blocking disk I/O. Existing
-    /// connections stay open until `close_old_authority_connections` is called.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the tenant is not served, `cert` does not match `ca`, `key` and the member's
-    /// identity, or the files cannot be written.
-    pub fn install_new_authority(
-        &self,
-        tenant: &Tenant,
-        key: KeyAwaitingCertificate,
-        ca: Vec<u8>,
-        cert: Vec<u8>,
-    ) -> Result<(), JoinError> {
-        let unknown = || LinkError::UnknownTenant(tenant.clone());
-        key.install_with_certificate(
-            &self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir,
-            ca,
-            cert,
-        )?;
-        self.reload_tenant(tenant)?;
-        Ok(())
-    }
-
-    /// Closes connections whose peer certificate is not signed by the tenant's current authority. A
-    /// second pass after a delay catches handshakes that were in progress.
-    pub async fn close_old_authority_connections(&self, tenant: &Tenant) {
-        self.inner.close_untrusted_connections(tenant);
-        tokio::time::sleep(self.inner.settings.handshake_timeout * 2).await;
-        self.inner.close_untrusted_connections(tenant);
     }
 
     /// Sets the members that the tenant's ledger has removed. Their requests for certificates,
@@ -390,13 +326,14 @@ impl Link {
     ///
     /// # Errors
     ///
-    /// Fails if the tenant is not served, or its local member does not trust `ca`.
+    /// Fails if the tenant is not served, its local member does not trust `ca`, or the authority's
+    /// directory cannot be written.
     pub fn serve_joins(&self, ca: Ca) -> Result<(), LinkError> {
         let tenant = ca.tenant().clone();
         let unknown = || LinkError::UnknownTenant(tenant.clone());
         ca.ensure_trusted_by(&self.inner.tenants.get(&tenant).ok_or_else(unknown)?.pki_dir)?;
-        lock(&self.inner.authorities).insert(tenant, Arc::new(ca));
-        Ok(())
+        lock(&self.inner.authorities).insert(tenant.clone(), Arc::new(ca));
+        Ok(self.inner.copy_key_list_to_authority(&tenant)?)
     }
 
     /// Lets invited machines fetch the encrypted set-up that `dir` holds for their invitation. Only

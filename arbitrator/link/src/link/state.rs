@@ -5,7 +5,7 @@
 //! arrive in the order of the changes, and a `Down` never refers to a connection that has been
 //! replaced.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ use super::conn::PeerConnection;
 use super::hello::{
     AcceptedDial, ConnectionToKeep, DialSeq, Hello, IncarnationId, choose_connection,
 };
-use super::{CloneSighting, ConnId, LinkEvent, Placement, transport};
+use super::key_exchange::KeyExchangeState;
+use super::{CertificateRefusal, CloneSighting, ConnId, LinkEvent, Placement, transport};
 use crate::counters::Counters;
 use crate::error::{DisconnectReason, Refusal};
 use crate::identity::{Identity, Name, Tenant};
@@ -30,10 +31,10 @@ use crate::limits::{
     ConnectionTimers, MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS,
     MAX_CONCURRENT_VERDICT_REQUESTS, MAX_FOLLOWER_CONNECTIONS, QuicLinkSettings,
 };
-use crate::pki::{Ca, is_signed_by};
+use crate::pki::{Ca, Certificate};
 use crate::report::ReportProvider;
 use crate::sync::lock;
-use crate::tls::{TenantTable, TenantTls};
+use crate::tls::TenantTable;
 use crate::verdict::TieBreaker;
 
 pub(super) struct LinkState {
@@ -44,6 +45,8 @@ pub(super) struct LinkState {
     pub(super) counters: Arc<Counters>,
     pub(super) incarnation: IncarnationId,
     pub(super) authorities: Mutex<HashMap<Tenant, Arc<Ca>>>,
+    pub(super) key_exchange: Mutex<KeyExchangeState>,
+    pub(super) certificate_refusals: Mutex<BTreeMap<Identity, (Instant, CertificateRefusal)>>,
     /// Members that the ledger of each tenant has removed.
     pub(super) removed_members: Mutex<HashMap<Tenant, Vec<Name>>>,
     pub(super) placement: Mutex<Placement>,
@@ -131,6 +134,8 @@ impl LinkState {
             // Avoid zero, because a hello uses it to mean "no incarnation".
             incarnation: IncarnationId(u64::from_be_bytes(incarnation).max(1)),
             authorities: Mutex::default(),
+            key_exchange: Mutex::default(),
+            certificate_refusals: Mutex::default(),
             removed_members: Mutex::default(),
             placement: Mutex::default(),
             clone_sightings: Mutex::default(),
@@ -188,12 +193,14 @@ impl LinkState {
         let event_permit = self.event_tx.reserve().await.map_err(|_| Refusal::Shutdown)?;
         let peer = &conn.peer_cert.identity;
         let mut peers = lock(&self.peers);
-        // Check revocation again, because the CRL may have changed since the handshake.
-        // `close_revoked_connections` also locks `peers`, so it cannot miss a connection that
+        // Check revocation again, because the lists may have changed since the handshake.
+        // `reload_tenant` also locks `peers`, so it cannot miss a connection that
         // passes this check.
         let tenant_tls = self.tenants.get(&peer.tenant).ok_or(Refusal::UnknownTenant)?;
-        if tenant_tls.crl_revokes(&conn.peer_cert) {
-            return Err(Refusal::Revoked);
+        let der = peer_certificate_der(&conn.quic).map(|der| der.to_vec()).unwrap_or_default();
+        let certificate = Certificate { der, info: conn.peer_cert.clone() };
+        if let Some(refusal) = tenant_tls.reason_to_disconnect(&certificate) {
+            return Err(refusal);
         }
         if self.is_stopped.load(Ordering::Relaxed) {
             return Err(Refusal::Shutdown);
@@ -396,27 +403,10 @@ impl LinkState {
         }
     }
 
-    pub(super) fn close_revoked_connections(&self, tls: &TenantTls) {
-        let peers = lock(&self.peers);
-        let Some(entries) = peers.get(&tls.local_cert.identity.tenant) else { return };
-        for conn in entries.values().filter_map(|entry| entry.connection.as_ref()) {
-            if tls.crl_revokes(&conn.peer_cert) {
-                conn.close(DisconnectReason::Revoked, Refusal::Revoked);
-            }
-        }
-    }
-
-    pub(super) fn close_untrusted_connections(&self, tenant: &Tenant) {
-        let Some(tls) = self.tenants.get(tenant) else { return };
+    pub(super) fn connections_of(&self, tenant: &Tenant) -> Vec<Arc<PeerConnection>> {
         let peers = lock(&self.peers);
         let entries = peers.get(tenant).into_iter().flat_map(HashMap::values);
-        for conn in entries.filter_map(|entry| entry.connection.as_ref()) {
-            if !peer_certificate_der(&conn.quic)
-                .is_some_and(|cert| is_signed_by(&cert, &tls.ca_cert))
-            {
-                conn.close(DisconnectReason::Removed, Refusal::WrongCa);
-            }
-        }
+        entries.filter_map(|entry| entry.connection.clone()).collect()
     }
 
     pub(super) fn stop(&self, reason: &str) {

@@ -12,13 +12,20 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::Identity;
 
-/// SHA-256 of a certificate's DER.
+/// SHA-256 of a certificate or a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
     pub fn compute(der: &[u8]) -> Self {
         Self(sha256(der))
+    }
+
+    /// Identifies a certificate's public key, which a renewal keeps. Bytes that are no certificate
+    /// yield a fingerprint that matches no key.
+    pub fn of_public_key(certificate_der: &[u8]) -> Self {
+        let parsed = X509Certificate::from_der(certificate_der);
+        parsed.map_or(Self([0; 32]), |(_, cert)| Self::compute(cert.public_key().raw))
     }
 }
 
@@ -102,11 +109,52 @@ impl From<Serial> for String {
     }
 }
 
+/// The subject attribute that holds the [`Lineage`]: `dnQualifier`.
+pub(super) const LINEAGE_OID: [u64; 4] = [2, 5, 4, 46];
+
+/// Orders the keys of one machine without a clock. The authority writes it into the certificate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The version of the key list that the authority knew when it invited the machine.
+    pub list_version: u64,
+    /// Grows with each invitation.
+    pub invitation: u64,
+    /// How often the machine has replaced its key since it was invited.
+    pub rotation: u64,
+}
+
+impl Lineage {
+    pub(super) fn has_same_invitation(self, other: Self) -> bool {
+        (self.list_version, self.invitation) == (other.list_version, other.invitation)
+    }
+
+    pub(super) fn next_rotation(self) -> Self {
+        Self { rotation: self.rotation.saturating_add(1), ..self }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split('.').map(|number| number.parse().ok());
+        let mut next = || numbers.next().flatten();
+        Some(Self { list_version: next()?, invitation: next()?, rotation: next()? })
+    }
+}
+
+impl fmt::Display for Lineage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.list_version, self.invitation, self.rotation)
+    }
+}
+
 /// The parsed fields of a member certificate. Having one does not imply that the certificate is
 /// trusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertInfo {
     pub identity: Identity,
+    /// `None` for a single machine, and for nodes that share one key.
+    pub node: Option<String>,
+    /// The SHA-256 of the public key.
+    pub key: Fingerprint,
+    pub lineage: Lineage,
     pub not_before: SystemTime,
     pub not_after: SystemTime,
     pub serial: Serial,
@@ -122,8 +170,16 @@ impl CertInfo {
             return None;
         }
         let validity = cert.validity();
+        let subject = cert.subject();
+        let node = subject.iter_organizational_unit().next().and_then(|unit| unit.as_str().ok());
+        let lineage = subject.iter_attributes().find(|attribute| {
+            attribute.attr_type().iter().is_some_and(|arcs| arcs.eq(LINEAGE_OID))
+        });
         Some(Self {
             identity: identity_from_san(&cert)?,
+            node: node.map(str::to_owned),
+            key: Fingerprint::compute(cert.public_key().raw),
+            lineage: lineage.and_then(|a| Lineage::parse(a.as_str().ok()?)).unwrap_or_default(),
             not_before: system_time_from_unix(validity.not_before.timestamp())?,
             not_after: system_time_from_unix(validity.not_after.timestamp())?,
             serial: Serial::from_bytes(cert.raw_serial())?,
@@ -140,6 +196,10 @@ impl CertInfo {
     /// True in the last third of the lifetime, and after expiry.
     pub fn needs_expiry_warning(&self, now: SystemTime) -> bool {
         now >= self.expiry_warning_time()
+    }
+
+    pub fn is_valid_at(&self, now: SystemTime) -> bool {
+        (self.not_before..=self.not_after).contains(&now)
     }
 
     /// Zero once the certificate has expired.
@@ -167,6 +227,15 @@ fn identity_from_san(cert: &X509Certificate<'_>) -> Option<Identity> {
     }
 }
 
+/// True in the last third of a certificate's lifetime, after its end, and before its beginning.
+pub(super) fn is_renewal_due(der: &[u8], now: SystemTime) -> bool {
+    let Ok((_, cert)) = X509Certificate::from_der(der) else { return false };
+    let validity = cert.validity();
+    let (begin, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let now = now.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs().cast_signed());
+    !(begin..end - (end - begin) / 3).contains(&now)
+}
+
 fn system_time_from_unix(unix_seconds: i64) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(unix_seconds).ok()?))
 }
@@ -184,6 +253,9 @@ mod tests {
         let at = |s| UNIX_EPOCH + Duration::from_secs(s);
         let info = CertInfo {
             identity: Identity::new("t", crate::Role::Site, "a").unwrap(),
+            node: None,
+            key: Fingerprint([0; 32]),
+            lineage: Lineage::default(),
             not_before: at(1_000),
             not_after: at(1_900),
             serial: Serial(vec![1]),

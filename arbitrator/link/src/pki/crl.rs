@@ -3,8 +3,8 @@
 //! A list is trusted only after its signature has been checked against the tenant's authority. A
 //! member replaces its list only with one that keeps all entries and adds more, or that newly
 //! revokes the member itself. So neither a replayed old list nor an authority restored from a
-//! backup can undo a revocation. A list never expires, because its age alone must not stop a
-//! cluster.
+//! backup can undo a revocation. Only a full list may drop entries, if its number is higher. A list
+//! never expires, because its age alone must not stop a cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,6 +26,8 @@ use crate::limits::CERTIFICATE_BACKDATE;
 pub(crate) struct Crl {
     pub(crate) der: CertificateRevocationListDer<'static>,
     pub(super) revoked_serials: BTreeSet<Serial>,
+    /// The CRL number, big-endian and of a fixed width.
+    pub(super) number: Vec<u8>,
 }
 
 impl Crl {
@@ -46,7 +48,9 @@ impl Crl {
             .iter_revoked_certificates()
             .map(|entry| Serial::from_bytes(entry.raw_serial()).ok_or("a bad serial number"))
             .collect::<Result<_, _>>()?;
-        Ok(Self { der: der.to_vec().into(), revoked_serials: revoked })
+        let number =
+            crl.crl_number().map_or_else(Vec::new, x509_parser::num_bigint::BigUint::to_bytes_be);
+        Ok(Self { der: der.to_vec().into(), revoked_serials: revoked, number })
     }
 
     /// A missing file yields `None`, which means that nothing is revoked.

@@ -142,7 +142,7 @@ impl FromStr for JoinString {
 #[error("{}", self.diagnose())]
 pub enum JoinRefusal {
     UnknownSecret,
-    /// Also returned for an invitation that was cancelled by a revocation.
+    /// Also returned for an invitation that was cancelled by a revocation or a newer invitation.
     AlreadyUsed,
     Expired,
     WrongName {
@@ -156,6 +156,7 @@ pub enum JoinRefusal {
     NoCertificate,
     /// A storage or signing failure on the server. The details are not sent to the client.
     Internal,
+    OverQuota,
 }
 
 impl Diagnose for JoinRefusal {
@@ -165,9 +166,12 @@ impl Diagnose for JoinRefusal {
                 Diagnosis::new("no invitation of this authority has this secret")
                     .with_remedy(remedy!("ask for a new join string"))
             }
-            Self::AlreadyUsed => Diagnosis::new("this join string was used already").with_remedy(
-                remedy!("if it was not you, revoke that member; ask for a new join string"),
-            ),
+            Self::AlreadyUsed => {
+                Diagnosis::new("this join string was used already, or replaced by a newer one")
+                    .with_remedy(remedy!(
+                        "if it was not you, revoke that member; ask for a new join string"
+                    ))
+            }
             Self::Expired => Diagnosis::new("this join string has expired")
                 .with_remedy(remedy!("ask for a new one")),
             Self::WrongName { invited } => {
@@ -178,12 +182,14 @@ impl Diagnose for JoinRefusal {
                 .with_remedy(remedy!("use an address of your own tenant's members")),
             Self::BadRequest => Diagnosis::new("the signing request is malformed")
                 .with_remedy(remedy!("update the joining member's software")),
-            Self::Revoked => Diagnosis::new("the certificate is revoked")
+            Self::Revoked => Diagnosis::new("the certificate is revoked, or its key is retired")
                 .with_remedy(remedy!("ask the tenant's operator for a new join string")),
             Self::NoCertificate => {
                 Diagnosis::new("a renewal needs the member's current certificate")
                     .with_remedy(remedy!("use a join string instead"))
             }
+            Self::OverQuota => Diagnosis::new("this member has had too many certificates today")
+                .with_remedy(remedy!("keep the current key, or try again tomorrow")),
             Self::Internal => Diagnosis::new("the authority cannot sign now")
                 .with_remedy(remedy!("see the log on the machine that hosts the authority")),
         }

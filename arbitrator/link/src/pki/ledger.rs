@@ -15,11 +15,14 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::PkiError;
-use super::cert::Serial;
+use super::cert::{Lineage, Serial};
+use super::x509::{Subject, unix_now};
 use crate::error::io_error_at_path;
 use crate::files::ensure_regular_file;
-use crate::identity::Identity;
-use crate::limits::MAX_PKI_FILE_BYTES;
+use crate::identity::{Identity, Name};
+use crate::limits::{MAX_CERTIFICATES_PER_MACHINE_AND_DAY, MAX_PKI_FILE_BYTES};
+
+const SECONDS_PER_DAY: u64 = 86_400;
 
 /// All times are Unix seconds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -28,6 +31,7 @@ pub(super) enum CaLedgerEntry {
     Issued {
         at: u64,
         identity: Identity,
+        node: Option<String>,
         serial: Serial,
         not_before: u64,
         not_after: u64,
@@ -36,6 +40,8 @@ pub(super) enum CaLedgerEntry {
     Invited {
         at: u64,
         identity: Identity,
+        node: Option<String>,
+        lineage: Lineage,
         hash: String,
         expires: u64,
         addresses: Vec<String>,
@@ -141,6 +147,67 @@ impl CaLedger {
             _ => None,
         };
         self.entries.iter().filter_map(serial).collect()
+    }
+
+    /// Oldest first. A renewed certificate appears several times.
+    pub(super) fn serials_of(&self, name: &Name) -> Vec<Serial> {
+        let serial = |entry: &CaLedgerEntry| match entry {
+            CaLedgerEntry::Issued { identity, serial, .. } if identity.name == *name => {
+                Some(serial.clone())
+            }
+            _ => None,
+        };
+        self.entries.iter().filter_map(serial).collect()
+    }
+
+    pub(super) fn has_issued(&self, wanted: &Serial) -> bool {
+        let mut entries = self.entries.iter();
+        entries.any(|e| matches!(e, CaLedgerEntry::Issued { serial, .. } if serial == wanted))
+    }
+
+    /// Counts a day in both directions, so that entries from a wrong clock block nothing for long.
+    pub(super) fn is_over_certificate_quota(&self, subject: &Subject, now: u64) -> bool {
+        let recent = self.entries.iter().filter(|entry| {
+            matches!(entry, CaLedgerEntry::Issued { at, identity, node, .. }
+                if at.abs_diff(now) < SECONDS_PER_DAY
+                    && (identity, node) == (&subject.identity, &subject.node))
+        });
+        recent.count() >= MAX_CERTIFICATES_PER_MACHINE_AND_DAY
+    }
+
+    /// Counts the member's certificates and invitations within a day of `now`.
+    pub(super) fn count_recent_records(&self, member: &Identity, now: u64) -> usize {
+        let recent = self.entries.iter().filter(|entry| {
+            matches!(entry,
+                CaLedgerEntry::Issued { at, identity, .. }
+                | CaLedgerEntry::Invited { at, identity, .. }
+                if identity == member && at.abs_diff(now) < SECONDS_PER_DAY)
+        });
+        recent.count()
+    }
+
+    /// Marks the open invitations as used that `is_cancelled` selects by their member, node and
+    /// Unix time. Returns their number.
+    pub(super) fn cancel_invitations(
+        &mut self,
+        is_cancelled: impl Fn(&Identity, Option<&str>, u64) -> bool,
+    ) -> Result<usize, PkiError> {
+        let now = unix_now();
+        let open = self.entries.iter().filter_map(|entry| match entry {
+            CaLedgerEntry::Invited { identity, node, at, hash, expires, .. }
+                if now < *expires
+                    && is_cancelled(identity, node.as_deref(), *at)
+                    && !self.is_invitation_used(hash) =>
+            {
+                Some(CaLedgerEntry::Used { at: now, hash: hash.clone(), redemption: None })
+            }
+            _ => None,
+        });
+        let cancelled: Vec<CaLedgerEntry> = open.collect();
+        if !cancelled.is_empty() {
+            self.append(&cancelled)?;
+        }
+        Ok(cancelled.len())
     }
 
     pub(super) fn is_invitation_used(&self, hash: &str) -> bool {

@@ -1,5 +1,5 @@
-//! A member's PKI directory: `ca.pem`, `cert.pem`, `key.pem`, and `crl.pem` if anything was
-//! revoked.
+//! A member's PKI directory: `ca.pem`, `cert.pem`, `key.pem`, `key-list` once the ledger has one,
+//! and `crl.pem` if anything was revoked.
 //!
 //! The key and the certificate are two files, and no rename replaces two files at once. So a change
 //! first writes both the new key *and* the old one into `key.pem`. It then writes the certificate,
@@ -9,6 +9,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -18,10 +19,14 @@ use tierce_sys::fs::AtomicWrite;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::crl::{certificate_pem, crl_pem};
-use super::{CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Crl, KEY_FILE, PkiError};
+use super::{
+    CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Crl, KEY_FILE, KEY_LIST_FILE, KeyList, KeyStanding,
+    PkiError,
+};
 use crate::crypto::crypto_provider;
 use crate::error::io_error_at_path;
 use crate::files;
+use crate::limits::MAX_CRL_ENTRIES;
 
 /// The contents of a member's PKI directory. Loading has checked that the key matches the
 /// certificate, and that the CA signed the CRL.
@@ -31,6 +36,7 @@ pub struct MemberCredentials {
     pub(crate) ca_cert: CertificateDer<'static>,
     pub(crate) certified_key: Arc<CertifiedKey>,
     pub(crate) crl: Option<Crl>,
+    pub key_list: Option<KeyList>,
 }
 
 impl MemberCredentials {
@@ -51,7 +57,18 @@ impl MemberCredentials {
         })?;
         let key = load_matching_key(&dir.join(KEY_FILE), &cert, &crypto_provider())?;
         let crl = Crl::load(&dir.join(CRL_FILE), &ca)?;
-        Ok(Self { cert_info: info, ca_cert: ca, certified_key: Arc::new(key), crl })
+        Ok(Self {
+            cert_info: info,
+            ca_cert: ca,
+            certified_key: Arc::new(key),
+            crl,
+            key_list: KeyList::load(dir),
+        })
+    }
+
+    /// Peers accept a listed key whatever the dates and the issuer of its certificate.
+    pub fn is_key_listed(&self) -> bool {
+        self.key_list.as_ref().is_some_and(|list| list.is_listed(&self.cert_info))
     }
 
     /// Consults only the local CRL, which may be out of date.
@@ -64,10 +81,12 @@ impl MemberCredentials {
     ///
     /// # Errors
     ///
-    /// Fails like `load`, or if the CA did not sign the certificate.
+    /// Fails like `load`, or if the CA did not sign the certificate of an unlisted key.
     pub fn load_and_verify_issuer(dir: &Path) -> Result<Self, PkiError> {
         let member = Self::load(dir)?;
-        if member.certified_key.cert.iter().all(|cert| is_signed_by(cert, &member.ca_cert)) {
+        if member.is_key_listed()
+            || member.certified_key.cert.iter().all(|cert| is_signed_by(cert, &member.ca_cert))
+        {
             return Ok(member);
         }
         let reason = format!("not signed by the authority in {CA_FILE}");
@@ -110,6 +129,53 @@ fn load_matching_key(
         })
 }
 
+/// Keeps a renewal from putting the old key's certificate beside a new key.
+fn lock_dir(dir: &Path) -> Result<fs::File, PkiError> {
+    let file = fs::File::open(dir).map_err(io_error_at_path(dir))?;
+    file.lock().map_err(io_error_at_path(dir))?;
+    Ok(file)
+}
+
+fn write_pem(dir: &Path, name: &str, text: &str) -> Result<(), PkiError> {
+    let path = dir.join(name);
+    AtomicWrite::durable().write(&path, text.as_bytes()).map_err(io_error_at_path(&path))
+}
+
+fn write_authority(dir: &Path, ca_der: &[u8]) -> Result<(), PkiError> {
+    // A CRL left over from another authority would make loading fail.
+    let crl = dir.join(CRL_FILE);
+    if matches!(Crl::load(&crl, ca_der), Err(PkiError::InvalidFile { .. })) {
+        fs::remove_file(&crl).map_err(io_error_at_path(&crl))?;
+    }
+    write_pem(dir, CA_FILE, &certificate_pem(ca_der))
+}
+
+/// Stores `list` with its authority, and with this machine's renewed certificate. Ignores an older
+/// list, and one that neither has this machine's key nor its authority.
+pub(crate) fn adopt_key_list(dir: &Path, list: &KeyList) -> Result<(), PkiError> {
+    let _lock = lock_dir(dir)?;
+    let member = MemberCredentials::load(dir)?;
+    let is_related = list.is_listed(&member.cert_info)
+        || member.is_key_listed()
+        || list.has_authority(&member.ca_cert);
+    if !is_related || member.key_list.is_some_and(|stored| stored.version() > list.version()) {
+        return Ok(());
+    }
+    if list.authority != *member.ca_cert {
+        write_authority(dir, &list.authority)?;
+    }
+    let now = SystemTime::now();
+    // An authority with a wrong clock must not cost this machine its valid certificate.
+    if let KeyStanding::Listed(listed) = list.standing(&member.cert_info)
+        && listed.info != member.cert_info
+        && (listed.info.is_valid_at(now) || !member.cert_info.is_valid_at(now))
+    {
+        write_pem(dir, CERT_FILE, &certificate_pem(&listed.der))?;
+    }
+    // The list comes last, so that an interrupted adoption is repeated.
+    list.store_if_newer(dir)
+}
+
 /// Orders the writes so that a crash at any point leaves a matching key and certificate.
 pub(crate) fn write_member_credentials(
     dir: &Path,
@@ -117,18 +183,17 @@ pub(crate) fn write_member_credentials(
     cert_pem: &str,
     key_pem: &str,
     crl_der: Option<&[u8]>,
+    key_list: Option<&KeyList>,
 ) -> Result<(), PkiError> {
     files::create_private_dir(dir).map_err(io_error_at_path(dir))?;
-    let write_file = |name: &str, text: &str| {
-        let path = dir.join(name);
-        AtomicWrite::durable().write(&path, text.as_bytes()).map_err(io_error_at_path(&path))
-    };
-    write_file(CA_FILE, &certificate_pem(ca_der))?;
-    // A CRL left over from another authority would make loading fail.
-    let crl = dir.join(CRL_FILE);
-    if matches!(Crl::load(&crl, ca_der), Err(PkiError::InvalidFile { .. })) {
-        fs::remove_file(&crl).map_err(io_error_at_path(&crl))?;
+    let _lock = lock_dir(dir)?;
+    let write_file = |name: &str, text: &str| write_pem(dir, name, text);
+    write_authority(dir, ca_der)?;
+    if KeyList::load(dir).is_some_and(|list| !list.has_authority(ca_der)) {
+        let path = dir.join(KEY_LIST_FILE);
+        fs::remove_file(&path).map_err(io_error_at_path(&path))?;
     }
+    key_list.map_or(Ok(()), |list| list.store_if_newer(dir))?;
     let old_key = files::read_bounded_file(&dir.join(KEY_FILE)).unwrap_or_default();
     let both_keys = format!("{}\n{}", key_pem.trim_end(), String::from_utf8_lossy(&old_key));
     write_file(KEY_FILE, &both_keys)?;
@@ -166,14 +231,18 @@ pub(crate) fn store_crl_if_newer(
         crl.zip(local_cert.as_ref()).is_some_and(|(l, local_cert)| l.revokes(local_cert))
     };
     let newly_revoked = revokes_local(new.as_ref()) && !revokes_local(old.as_ref());
+    let is_newer_full_list = new.as_ref().zip(old.as_ref()).is_some_and(|(new, old)| {
+        new.revoked_serials.len() >= MAX_CRL_ENTRIES && new.number > old.number
+    });
+    let may_drop_entries = newly_revoked || is_newer_full_list;
     let revoked = |crl: Option<Crl>| crl.map(|crl| crl.revoked_serials).unwrap_or_default();
     let (new, old) = (revoked(new), revoked(old));
     let missing_count = old.difference(&new).count();
-    if missing_count > 0 && !newly_revoked {
+    if missing_count > 0 && !may_drop_entries {
         return Err(PkiError::MissingRevocations { path, missing_count });
     }
     match der {
-        Some(der) if newly_revoked || new.len() > old.len() => {
+        Some(der) if may_drop_entries || new.len() > old.len() => {
             AtomicWrite::durable()
                 .write(&path, crl_pem(der).as_bytes())
                 .map_err(io_error_at_path(&path))?;

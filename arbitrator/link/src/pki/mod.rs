@@ -6,9 +6,9 @@
 //! authority. So it cannot create members. One tenant's authority is not trusted in any other
 //! tenant.
 //!
-//! Reading order: `cert` (parsing), `crl` (revocation lists), `ledger` (the authority's records),
-//! `ca` (issue, invite, redeem, revoke), `invitation` (the join string), `member` (a member's
-//! credentials).
+//! Reading order: `cert` (parsing), `key_list` (which keys are trusted), `crl` (revocation lists),
+//! `ledger` (the authority's records), `ca` and `x509` (issue, renew), `enrolment` (invite, redeem,
+//! replace a key), `revocation`, `invitation` (the join string), `member` (a member's credentials).
 //!
 //! Invariants:
 //! - *one use*: an invitation is durably marked as used before its certificate exists;
@@ -19,19 +19,25 @@
 mod ca;
 mod cert;
 mod crl;
+mod enrolment;
 pub(crate) mod invitation;
+mod key_list;
 mod ledger;
 mod member;
+mod revocation;
+mod x509;
 
-pub use ca::{
-    Ca, CaInventory, CertificateGrant, InvitationInfo, InvitationState, IssuedCertInfo,
-    IssuedCredentials, RevocationTarget,
-};
+pub use ca::{Ca, CaInventory, InvitationInfo, InvitationState, IssuedCertInfo, IssuedCredentials};
 pub(crate) use cert::parse_identity;
-pub use cert::{CertInfo, Fingerprint, Serial};
+pub use cert::{CertInfo, Fingerprint, Lineage, Serial};
 pub(crate) use crl::{Crl, certificate_pem};
+pub use enrolment::CertificateGrant;
+pub use key_list::{AuthorityLocation, Certificate, KeyList, KeyStanding};
 pub use member::MemberCredentials;
-pub(crate) use member::{is_signed_by, store_crl_if_newer, write_member_credentials};
+pub(crate) use member::{
+    adopt_key_list, is_signed_by, store_crl_if_newer, write_member_credentials,
+};
+pub use revocation::RevocationTarget;
 
 pub use crate::error::PkiError;
 
@@ -41,3 +47,5 @@ pub const CERT_FILE: &str = "cert.pem";
 pub const KEY_FILE: &str = "key.pem";
 /// Absent until the first revocation. The authority and each member keep a copy.
 pub const CRL_FILE: &str = "crl.pem";
+/// The last [`KeyList`] of the ledger. The authority and each member keep a copy.
+pub const KEY_LIST_FILE: &str = "key-list";

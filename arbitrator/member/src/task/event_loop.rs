@@ -49,6 +49,7 @@ impl MemberTask {
     ) {
         self.notify_core_if_revoked();
         self.sync_removed_members_to_link();
+        self.sync_key_list_to_link();
         self.sync_timers_to_link();
         self.execute_effects();
         let mut shutdown_reply: Option<oneshot::Sender<()>> = None;

@@ -52,7 +52,7 @@ impl SigningState {
 
 impl Member {
     /// `None` while this member has no cluster.
-    pub(super) fn sign(&self, statement: Statement) -> Option<SignedStatement> {
+    pub fn sign(&self, statement: Statement) -> Option<SignedStatement> {
         let (cluster, local_id) = self.cluster_and_member_id()?;
         Some(SignedStatement::new(&*self.signing.scheme, cluster, local_id, statement))
     }
@@ -303,6 +303,7 @@ impl Member {
                     ops.push(Op::ConfirmDown { session, proof, note: note.to_owned() });
                 }
                 Statement::Vouch(ref key) => ops.push(Op::AddKey(key.clone())),
+                Statement::SetKeyList(ref update) => ops.push(Op::SetKeyList(update.clone())),
                 Statement::Vote(_) => {}
             }
         }

@@ -91,6 +91,7 @@ impl Registry {
                 Ok(RegistryEvent::SiteDeclared { site: site.clone(), state: *state })
             }
             Op::AddKey(key) => self.add_key(key),
+            Op::SetKeyList(update) => Ok(self.set_key_list(update)),
             Op::Signed(_) => Err(SkipReason::BareStatement),
             Op::Data { ticket, op } => self.apply_data_op(*ticket, op),
         }

@@ -12,7 +12,9 @@ use crate::configuration::{FoundingConfiguration, Role};
 use crate::entry::{FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, SessionId};
 use crate::rules;
-use crate::signature::{MemberKey, SignatureScheme, SignedStatement, Statement};
+use crate::signature::{
+    EncodedKeyList, KeyListUpdate, MemberKey, SignatureScheme, SignedStatement, Statement,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Keyring {
@@ -23,6 +25,7 @@ pub(super) struct Keyring {
     /// The last session that each member opened. A signed request to open a session must name it,
     /// so an old request cannot be replayed.
     last_opened: BTreeMap<MemberId, SessionId>,
+    key_list: EncodedKeyList,
 }
 
 impl Keyring {
@@ -56,6 +59,10 @@ impl Registry {
 
     pub fn member_key(&self, member: MemberId) -> Option<&MemberKey> {
         self.keyring.keys.get(&member)
+    }
+
+    pub fn key_list(&self) -> &EncodedKeyList {
+        &self.keyring.key_list
     }
 
     pub fn last_session_opened_by(&self, member: MemberId) -> Option<SessionId> {
@@ -164,6 +171,17 @@ impl Registry {
                     self.is_signed_by_voting_site(&Statement::Vouch(key.clone()), signed)?;
                 require_signature(vouched, Forgery::NewKey)
             }
+            Op::SetKeyList(update) => {
+                let statement = Statement::SetKeyList(update.clone());
+                let is_signed = self.is_signed_by_voting_site(&statement, signed)?;
+                require_signature(is_signed, Forgery::KeyList)?;
+                let version = self.keyring.key_list.version;
+                if update.replaces == version && update.list.version > version {
+                    Ok(())
+                } else {
+                    Err(AuthorizationError::Stale(SkipReason::KeyListOutdated))
+                }
+            }
             // These operations are not made on behalf of a member, so they need no signature.
             Op::Grant { .. }
             | Op::Handover { .. }
@@ -227,6 +245,11 @@ impl Registry {
             self.keyring.session_owners.insert(session, signer);
             self.keyring.last_opened.insert(signer, session);
         }
+    }
+
+    pub(super) fn set_key_list(&mut self, update: &KeyListUpdate) -> RegistryEvent {
+        self.keyring.key_list.clone_from(&update.list);
+        RegistryEvent::KeyListChanged
     }
 
     pub(super) fn add_key(&mut self, key: &MemberKey) -> Result<RegistryEvent, SkipReason> {

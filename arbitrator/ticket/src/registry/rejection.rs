@@ -78,6 +78,8 @@ pub enum SkipReason {
 
     #[error("{0} needs no key")]
     KeyNotNeeded(MemberName),
+    #[error("another site has changed the list of keys meanwhile")]
+    KeyListOutdated,
     #[error("the session or its member is gone")]
     OwnerGone,
     #[error("the signer is not a voting site")]
@@ -106,4 +108,6 @@ pub enum Forgery {
     SecondKey,
     #[error("the key of a new member")]
     NewKey,
+    #[error("the list of the machines' keys")]
+    KeyList,
 }

@@ -337,6 +337,7 @@ pub enum RegistryEvent {
     KeyAdded {
         member: MemberName,
     },
+    KeyListChanged,
     /// An operation lacked a required signature, and changed nothing (R21).
     Forged {
         op_index: usize,
@@ -408,6 +409,7 @@ impl TouchedTickets {
             | RegistryEvent::Data { .. }
             | RegistryEvent::KeyAdded { .. }
             | RegistryEvent::ChangeRecorded(_)
+            | RegistryEvent::KeyListChanged
             | RegistryEvent::Forged { .. }
             | RegistryEvent::Skipped { .. } => {}
         }

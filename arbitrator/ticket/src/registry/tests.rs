@@ -203,3 +203,28 @@ fn records_of_removed_sites_do_not_accumulate() {
     assert!(registry.sites.len() <= 2 * crate::limits::MAX_VOTERS);
     assert!(registry.site(&paris).is_some());
 }
+
+#[test]
+fn key_list_needs_a_signature_and_the_current_version() {
+    use crate::signature::{EncodedKeyList, KeyListUpdate, SignedStatement, Statement};
+    let mut registry = Registry::new(two_site_configuration().with_simulated_keys());
+    let configuration = registry.configuration().clone();
+    let site = SimulatedSignatureScheme(configuration.voters[&MemberId(1)].store);
+    let mut apply = |replaces, version, signer: SimulatedSignatureScheme| {
+        let list = EncodedKeyList { version, bytes: vec![7] };
+        let update = Box::new(KeyListUpdate { replaces, list });
+        let statement = Statement::SetKeyList(update.clone());
+        let signed = SignedStatement::new(&signer, configuration.cluster, MemberId(1), statement);
+        let payload =
+            EntryPayload::Batch(vec![Op::SetKeyList(update), Op::Signed(Box::new(signed))]);
+        let index = LogIndex(registry.last_applied().0 + 1);
+        let entry = Entry { index, raft_term: RaftTerm(1), wall_ms: 0, payload };
+        registry.verify_and_apply_entry(&entry, &site);
+        registry.key_list().version
+    };
+    assert_eq!(apply(0, 1, SimulatedSignatureScheme(StoreId([99; 16]))), 0, "forged");
+    assert_eq!(apply(0, 2, site), 2);
+    assert_eq!(apply(0, 3, site), 2, "it would undo a concurrent change");
+    assert_eq!(apply(2, 1, site), 2, "versions only grow");
+    assert_eq!(apply(2, 3, site), 3);
+}

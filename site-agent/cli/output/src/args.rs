@@ -45,6 +45,8 @@ pub enum OptionValueError {
     /// The name or the equals sign is missing.
     #[error("write NAME=VALUE")]
     InvalidNameValuePair,
+    #[error("cannot read the file: {0}")]
+    UnreadableFile(String),
     #[error("choose one of {}", Profile::GENERAL_PURPOSE.map(Profile::as_str).join(", "))]
     UnknownProfile,
 }
@@ -58,13 +60,20 @@ pub fn parse_duration(text: &str) -> Result<Duration, OptionValueError> {
     Ok(text.parse::<Span>()?.into())
 }
 
-/// Splits `NAME=VALUE` at the first `=`. The value may be empty.
+/// Splits `NAME=VALUE` at the first `=`. The value may be empty. `NAME@=FILE` takes the value
+/// from a file, without its last line break, so that a secret is in no process list.
 ///
 /// # Errors
 ///
-/// Fails if there is no `=`, or the name is empty.
+/// Fails if there is no `=`, the name is empty, or the file is unreadable.
 pub fn parse_name_value(text: &str) -> Result<(String, String), OptionValueError> {
     match text.split_once('=') {
+        Some((name, file)) if name.len() > 1 && name.ends_with('@') => {
+            let value = std::fs::read_to_string(file)
+                .map_err(|e| OptionValueError::UnreadableFile(e.to_string()))?;
+            let value = value.strip_suffix('\n').unwrap_or(&value);
+            Ok((name[..name.len() - 1].to_owned(), value.to_owned()))
+        }
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err(OptionValueError::InvalidNameValuePair),
     }
@@ -73,6 +82,14 @@ pub fn parse_name_value(text: &str) -> Result<(String, String), OptionValueError
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn value_comes_from_a_file_only_if_the_name_ends_with_an_at_sign() {
+        let pair = |name: &str, value: &str| Ok((name.to_owned(), value.to_owned()));
+        assert_eq!(parse_name_value("n1:os@=/proc/sys/kernel/ostype"), pair("n1:os", "Linux"));
+        assert_eq!(parse_name_value("socket=@abstract"), pair("socket", "@abstract"));
+        assert!(matches!(parse_name_value("a@=/none"), Err(OptionValueError::UnreadableFile(_))));
+    }
 
     #[test]
     fn duration_without_unit_is_rejected() {

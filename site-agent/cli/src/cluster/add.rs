@@ -87,7 +87,8 @@ struct FenceArgs {
     /// The fence agent, such as fence_ipmilan.
     agent: String,
     /// Parameters for the fence agent. A parameter that begins with NODE: applies only to that
-    /// node's device. fence_tierce_sbd needs only one device for all nodes.
+    /// node's device. fence_tierce_sbd needs only one device for all nodes. NAME@=FILE reads a
+    /// password from a file.
     #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = parse_name_value)]
     parameters: Vec<(String, String)>,
 }

@@ -4,8 +4,10 @@ pub(crate) mod fencing;
 mod membership;
 
 use std::path::Path;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tierce_api::control::ControlOp;
 use tierce_cib::xml::Document;
 use tierce_cluster::commands::{CibEdit, submit_edit};
 use tierce_cluster::control::call_node;
@@ -15,12 +17,12 @@ use tierce_remedy::{Tierce, remedy};
 
 use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::confirm;
 use crate::failure::Failure;
 use crate::format::escape_controls;
 use crate::node::{
     self, failure_from_control_error, print_success, refused_request_failure, run_pacemaker_command,
 };
+use crate::{confirm, local};
 
 /// Arguments of `tierce nodes`.
 #[derive(Clone, Debug, Args)]
@@ -65,7 +67,7 @@ enum Command {
         #[arg(long = "although-on")]
         ignore_power_state: bool,
     },
-    /// Removes a node from the CIB, with its constraints and its own fence devices.
+    /// Removes a node with its constraints and fence devices, and replaces the keys that it knew.
     Remove {
         /// The name of the node.
         node: String,
@@ -151,20 +153,24 @@ fn remove_node(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Fail
             ),
         ));
     }
-    let prompt = format!("Remove {node} with its constraints and fence devices?");
+    let prompt =
+        format!("Remove {node} with its constraints and fence devices, and retire its key?");
     confirm::confirm_change(ctx, &escape_controls(&prompt))?;
-    if submit_edit(socket, CibEdit::RemoveNode(node))
-        .map_err(|reason| refused_request_failure(&reason))?
-    {
-        return print_success(
-            ctx,
-            &format!("{node} is removed, with its constraints and fence devices"),
-        );
+    let was_in_cib = submit_edit(socket, CibEdit::RemoveNode(node))
+        .map_err(|reason| refused_request_failure(&reason))?;
+    let cib_result = if was_in_cib {
+        format!("{node} is removed, with its constraints and fence devices")
+    } else {
+        format!("the CIB has no entries for {node}")
+    };
+    let request = ControlOp::RetireNode { node: node.to_owned() };
+    match local::daemon_client(ctx).request_change(request, Duration::ZERO) {
+        Ok(done) => print_success(ctx, &format!("{cib_result}; {}", done.text)),
+        Err(mut failure) => {
+            failure.view.effect = format!("{cib_result}; its keys may still work, so repeat this");
+            Err(failure)
+        }
     }
-    let message = format!("the CIB has no entries for node {node}");
-    let hint =
-        remedy!("check the name; a node without devices and constraints leaves the CIB by itself");
-    Err(Failure::new(codes::NOT_FOUND, message, "nothing was changed", Tierce::Nodes, hint))
 }
 
 /// Both texts warn that all services stop if no other node is online.

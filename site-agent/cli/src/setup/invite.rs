@@ -7,14 +7,14 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 use tierce_config::{Config, InviteeConfig, NodeConfig, parse_toml, read_config_text};
-use tierce_link::join::Invitation;
+use tierce_link::join::{Invitation, request_node_invitation};
 use tierce_link::pki::MemberCredentials;
 use tierce_link::{Identity, Role};
 use tierce_output::args::parse_duration;
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::secret;
 
-use super::{InviteeCredentials, PKI_FILES, SetupBundle, peer_node_names};
+use super::{InviteeCredentials, SetupBundle, call_authority, peer_node_names};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::config::load_config;
@@ -26,8 +26,8 @@ use crate::pki;
 
 const INVITE_HELP: &str = "\
 Invite a site or an arbitrator on the machine that has the authority. Invite a node on any other
-node of its site. The agent of this machine must run until the invitation is used. A new invitation
-for a site or a node replaces the one that this machine made before.";
+node of its site. The agents of this machine and of the authority must run until the invitation is
+used. A new invitation for a machine voids the one before.";
 
 /// Arguments of `tierce invite`.
 #[derive(Clone, Debug, Args)]
@@ -93,6 +93,10 @@ pub(super) fn print_invitations(
 ) -> Result<(), Failure> {
     if let Some(first) = invitations.first() {
         eprintln!("each invitation is a secret, and works once until {}", first.expires);
+        eprintln!(
+            "to keep it out of the shell's history, type only `{}`, and paste the line when asked",
+            Verb::Join
+        );
     }
     for IssuedInvitation { machine, invitation, .. } in invitations {
         ctx.out.print(&format!("\n# at {machine}\n{}\n", Tierce::Join(&invitation)))?;
@@ -144,14 +148,23 @@ pub(super) fn create_invitation(
         let keys = config.node_settings().into_iter().flat_map(|node| node.key_files);
         let read = |key: PathBuf| secret::read(&key).map_err(|e| format!("{}: {e}", key.display()));
         let ring = keys.map(read).collect::<Result<_, _>>().map_err(|e| config_error(&e))?;
-        let pki = PKI_FILES.map(|file| std::fs::read(config.pki_dir().join(file)).ok());
+        let join_string = if let Some(ca) = config.current_ca_dir() {
+            let (site, addresses) =
+                (&inviter.cert_info.identity.name, local_agent_addresses(&config));
+            let invited =
+                pki::open_ca(ca)?.invite_machine(Role::Site, site, Some(name), &addresses, ttl);
+            invited.map_err(|e| pki::pki_failure(&e))?
+        } else {
+            let (dir, addresses) = (config.pki_dir(), config.authority_addresses());
+            call_authority(|| request_node_invitation(&dir, name, ttl, &addresses))?
+        };
         let file =
             raw_config.into_invited_node_config(&text, name).map_err(|e| config_error(&e))?;
         return store_invitation(
             name,
             inviter.cert_info.identity.clone(),
             file,
-            InviteeCredentials::Node { pki_files: pki, ring_keys: ring },
+            InviteeCredentials::Node { join_string: join_string.to_string(), ring_keys: ring },
         );
     }
     let others = || config.members.iter().filter(|member| member.name != config.site);
@@ -166,8 +179,8 @@ pub(super) fn create_invitation(
         let message = format!("{name} is neither another member nor another node of this site");
         return Err(refused(codes::NOT_FOUND, message, hint));
     };
-    let Some(ca) = &config.ca_dir else {
-        let hint = remedy!("type it on the machine where you typed {}", Verb::Init);
+    let Some(ca) = config.current_ca_dir() else {
+        let hint = remedy!("type it on the machine that has it, which {} shows", Tierce::Status);
         return Err(refused(
             codes::INVALID_STATE,
             "this machine has no authority".to_owned(),
@@ -175,9 +188,10 @@ pub(super) fn create_invitation(
         ));
     };
     let role = pki::certificate_role(member);
-    let join_string = pki::open_ca(ca)?.invite(
+    let join_string = pki::open_ca(ca)?.invite_machine(
         role,
         &pki::parse_member_name(name)?,
+        member.nodes.first().map(|node| node.name.as_str()),
         &local_agent_addresses(&config),
         ttl,
     );

@@ -9,12 +9,12 @@ use clap::Args;
 use serde_json::json;
 use tierce_config::Config;
 use tierce_link::join::{self, Invitation, JoinStringError};
-use tierce_link::{JoinError, JoinString, Role};
+use tierce_link::{JoinString, Role};
 use tierce_remedy::{Diagnose, Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
 
 use super::{
-    InviteeCredentials, PKI_FILES, SetupBundle, create_parent_dir, ensure_not_joined,
+    InviteeCredentials, SetupBundle, call_authority, create_parent_dir, ensure_not_joined,
     invite_and_start_agent,
 };
 use super::{create_missing_ring_keys, peer_node_names, service, unwritable_path_failure};
@@ -22,9 +22,7 @@ use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
 use crate::format::{escape_controls, format_time_with_age};
-use crate::limits::{
-    JOIN_RETRY_INTERVAL, JOIN_TIMEOUT, MAX_STDIN_LINE_BYTES, MEMBERSHIP_POLL_INTERVAL,
-};
+use crate::limits::{JOIN_TIMEOUT, MAX_STDIN_LINE_BYTES, MEMBERSHIP_POLL_INTERVAL};
 use crate::local::{DEFAULT_CONFIG_PATH, default_config_path};
 use crate::{CliContext, node, pki, programs};
 
@@ -36,9 +34,12 @@ On the first node of a site, it also prints invitations for the other nodes of t
 #[derive(Clone, Debug, Args)]
 #[command(after_help = JOIN_HELP)]
 pub(crate) struct JoinArgs {
-    /// The invitation that `tierce init` or `tierce invite` printed. Use - to read it from standard
-    /// input, which hides it from other users of this machine.
-    invitation: String,
+    /// The invitation that `tierce init` or `tierce invite` printed. Without it, or with -, it is
+    /// read from standard input, which hides it from other users of this machine.
+    invitation: Option<String>,
+    /// Replace the key and the certificate of a machine that has joined before.
+    #[arg(long)]
+    replace: bool,
     /// Do not start the daemon.
     #[arg(long)]
     no_start: bool,
@@ -48,14 +49,14 @@ pub(crate) struct JoinArgs {
 }
 
 pub(crate) fn join(ctx: &CliContext, args: &JoinArgs) -> Result<Exit, Failure> {
-    let text =
-        if args.invitation == "-" { read_invitation_from_stdin() } else { args.invitation.clone() };
+    let argument = args.invitation.clone().filter(|text| text != "-");
+    let text = argument.unwrap_or_else(read_invitation_from_stdin);
     let parse_error = |e: JoinStringError| {
         Failure::from_diagnosis(codes::USAGE, e.diagnose(), Tierce::InviteHelp)
     };
     let join_string: JoinString = match text.parse::<Invitation>() {
         Ok(invitation) if args.dir.is_none() => {
-            return set_up_machine(ctx, &invitation, args.no_start);
+            return set_up_machine(ctx, &invitation, args);
         }
         Err(e) if e != JoinStringError::MissingPrefix => return Err(parse_error(e)),
         _ => text.parse().map_err(parse_error)?,
@@ -68,7 +69,12 @@ pub(crate) fn join(ctx: &CliContext, args: &JoinArgs) -> Result<Exit, Failure> {
         }
         None => load_config(&default_config_path())?.pki_dir(),
     };
-    let info = pki::block_on(join::join(&join_string, &dir))?.map_err(|e| pki::join_failure(&e))?;
+    let joined = if args.replace {
+        pki::block_on(join::join_replacing_key(&join_string, &dir))
+    } else {
+        pki::block_on(join::join(&join_string, &dir))
+    };
+    let info = joined?.map_err(|e| pki::join_failure(&e))?;
     pki::print_certificate(ctx, &info, &dir, "fetched")
 }
 
@@ -79,7 +85,8 @@ fn read_invitation_from_stdin() -> String {
     let mut line = String::new();
     // After a read error, the caller rejects the incomplete line as an invalid invitation.
     let _ = std::io::stdin().lock().take(MAX_STDIN_LINE_BYTES).read_line(&mut line);
-    line
+    // The operator may paste the whole command.
+    line.split_whitespace().last().unwrap_or_default().to_owned()
 }
 
 fn check_invitation_not_expired(join_string: &JoinString) -> Result<(), Failure> {
@@ -99,7 +106,7 @@ fn check_invitation_not_expired(join_string: &JoinString) -> Result<(), Failure>
 fn set_up_machine(
     ctx: &CliContext,
     invitation: &Invitation,
-    no_start: bool,
+    &JoinArgs { no_start, replace, .. }: &JoinArgs,
 ) -> Result<Exit, Failure> {
     let (path, invited) = (default_config_path(), &invitation.0.identity);
     // An invitation works once, so all that can be checked is checked before it is used.
@@ -107,7 +114,9 @@ fn set_up_machine(
     let has_config = path.exists();
     if has_config {
         let existing = load_config(&path)?;
-        ensure_not_joined(&existing.pki_dir())?;
+        if !replace {
+            ensure_not_joined(&existing.pki_dir())?;
+        }
         if (existing.tenant.as_str(), existing.site.as_str())
             != (invited.tenant.as_str(), invited.name.as_str())
         {
@@ -144,10 +153,11 @@ fn set_up_machine(
             hint,
         ))
     })?;
-    let config = install_setup_bundle(&path, has_config, &setup).map_err(note_used_invitation)?;
+    let config =
+        install_setup_bundle(&path, has_config, replace, &setup).map_err(note_used_invitation)?;
     let node_prefix = config.node.as_ref().map_or(String::new(), |node| format!("node {node} of "));
     eprintln!("this machine is {node_prefix}site {} of {}", config.site, config.tenant);
-    let is_first = matches!(setup.credentials, InviteeCredentials::Site(_));
+    let is_first = matches!(setup.credentials, InviteeCredentials::Site(_)) && !replace;
     let exit = invite_and_start_agent(
         ctx,
         &path,
@@ -188,6 +198,7 @@ fn invitation_mismatch_error(message: &str, file: &Path) -> Failure {
 fn install_setup_bundle(
     path: &Path,
     has_config: bool,
+    replace: bool,
     setup: &SetupBundle,
 ) -> Result<Config, Failure> {
     let write_file = |path: &Path, bytes: &[u8]| {
@@ -205,7 +216,9 @@ fn install_setup_bundle(
         )
     })?;
     let config = if has_config { load_config(path)? } else { offered.clone() };
-    ensure_not_joined(&config.pki_dir())?;
+    if !replace {
+        ensure_not_joined(&config.pki_dir())?;
+    }
     if let Some(node) = offered.node.as_ref().filter(|_| offered.node != config.node) {
         return Err(invitation_mismatch_error(
             &format!("the invitation is for the node {node}"),
@@ -246,15 +259,12 @@ fn install_setup_bundle(
             eprintln!("next: {next}");
         }
     }
-    match &setup.credentials {
+    let join_string = match &setup.credentials {
         InviteeCredentials::Site(join_string) => {
-            let join_string = join_string
-                .parse()
-                .map_err(|e: JoinStringError| invitation_mismatch_error(&e.to_string(), path))?;
             create_missing_ring_keys(&config)?;
-            fetch_certificate(&join_string, &config.pki_dir())?;
+            join_string
         }
-        InviteeCredentials::Node { pki_files: pki, ring_keys: ring } => {
+        InviteeCredentials::Node { join_string, ring_keys: ring } => {
             let keys = config.node_settings().map(|node| node.key_files).unwrap_or_default();
             if keys.len() != ring.len() {
                 return Err(invitation_mismatch_error(
@@ -263,31 +273,15 @@ fn install_setup_bundle(
                 ));
             }
             keys.iter().zip(ring).try_for_each(|(path, key)| write_file(path, key))?;
-            for (name, bytes) in PKI_FILES.iter().zip(pki) {
-                bytes
-                    .iter()
-                    .try_for_each(|bytes| write_file(&config.pki_dir().join(name), bytes))?;
-            }
+            join_string
         }
-    }
+    };
+    let join_string: JoinString = join_string
+        .parse()
+        .map_err(|e: JoinStringError| invitation_mismatch_error(&e.to_string(), path))?;
+    let dir = config.pki_dir();
+    call_authority(|| join::join_replacing_key(&join_string, &dir))?;
     Ok(config)
-}
-
-/// Retries connection errors until `JOIN_TIMEOUT`, because the inviter's agent is briefly
-/// unreachable while it becomes its site's active agent.
-fn fetch_certificate(join_string: &JoinString, dir: &Path) -> Result<(), Failure> {
-    let started_at = Instant::now();
-    loop {
-        match pki::block_on(join::join(join_string, dir))? {
-            Err(JoinError::Unreachable { .. } | JoinError::HandshakeRefused { .. })
-                if started_at.elapsed() < JOIN_TIMEOUT =>
-            {
-                eprintln!("waiting for the authority");
-                std::thread::sleep(JOIN_RETRY_INTERVAL);
-            }
-            joined => return joined.map(drop).map_err(|e| pki::join_failure(&e)),
-        }
-    }
 }
 
 /// Adds the tenant to this machine's arbitrator, then starts the arbitrator's service.

@@ -12,14 +12,15 @@ mod join;
 mod service;
 
 use std::path::Path;
+use std::time::Instant;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tierce_config::Config;
 use tierce_link::pki::CERT_FILE;
-use tierce_link::{Ca, Role, Tenant};
-use tierce_remedy::{Tierce, remedy};
+use tierce_link::{Ca, JoinError, Role, Tenant};
+use tierce_remedy::{Tierce, Verb, remedy};
 
 pub(crate) use self::invite::{InviteArgs, invite};
 pub(crate) use self::join::{JoinArgs, join};
@@ -27,7 +28,7 @@ use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
-use crate::limits::DEFAULT_INVITE_TTL;
+use crate::limits::{DEFAULT_INVITE_TTL, JOIN_RETRY_INTERVAL, JOIN_TIMEOUT};
 use crate::local::{default_config_path, stale_gates_warning};
 use crate::pki;
 use crate::protection::{check_overlap_protection, fail_on_protection_error, missing_bpf_warning};
@@ -45,17 +46,9 @@ struct SetupBundle {
 enum InviteeCredentials {
     /// A site asks the authority for its certificate, with this join string.
     Site(String),
-    /// A further node of the inviter's site gets copies of the inviter's [`PKI_FILES`] (`None` for
-    /// a missing file) and ring keys.
-    Node { pki_files: [Option<Vec<u8>>; 4], ring_keys: Vec<Vec<u8>> },
+    /// A further node of the inviter's site also gets copies of the ring's keys.
+    Node { join_string: String, ring_keys: Vec<Vec<u8>> },
 }
-
-/// The files of a PKI directory, in the order in which they are written. The certificate comes
-/// last, so a directory that contains it is complete.
-const PKI_FILES: [&str; 4] = {
-    use tierce_link::pki::{CA_FILE, CRL_FILE, KEY_FILE};
-    [CA_FILE, CRL_FILE, KEY_FILE, CERT_FILE]
-};
 
 const INIT_HELP: &str = "\
 Write /etc/tierce/agent.toml first. An example is in /usr/share/doc/tierce/examples.
@@ -85,8 +78,12 @@ pub(crate) fn init_first_machine(ctx: &CliContext, args: &InitArgs) -> Result<Ex
         Ca::init(&dir, &tenant).map_err(|e| pki::pki_failure(&e))?
     };
     create_missing_ring_keys(&config)?;
-    let issued =
-        ca.issue_to_dir(Role::Site, &pki::parse_member_name(&config.site)?, &config.pki_dir());
+    let issued = ca.issue_machine_to_dir(
+        Role::Site,
+        &pki::parse_member_name(&config.site)?,
+        config.node.as_deref(),
+        &config.pki_dir(),
+    );
     issued.map_err(|e| pki::pki_failure(&e))?;
     eprintln!("created the certificate authority of {}; back up {}", config.tenant, dir.display());
     let others = config.members.iter().map(|m| &m.name).filter(|name| **name != config.site);
@@ -120,6 +117,25 @@ fn invite_and_start_agent<'a>(
     started.map(|_| Exit::Ok)
 }
 
+/// Retries connection errors until `JOIN_TIMEOUT`, because an agent is briefly unreachable while it
+/// becomes its site's active agent.
+fn call_authority<T, F: Future<Output = Result<T, JoinError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let started_at = Instant::now();
+    loop {
+        match pki::block_on(request())? {
+            Err(JoinError::Unreachable { .. } | JoinError::HandshakeRefused { .. })
+                if started_at.elapsed() < JOIN_TIMEOUT =>
+            {
+                eprintln!("waiting for the authority");
+                std::thread::sleep(JOIN_RETRY_INTERVAL);
+            }
+            result => return result.map_err(|e| pki::join_failure(&e)),
+        }
+    }
+}
+
 fn peer_node_names(config: &Config) -> impl Iterator<Item = &String> {
     let names = config.local_site_nodes().iter().map(|node| &node.name);
     names.filter(|name| Some(*name) != config.node.as_ref())
@@ -140,8 +156,10 @@ fn ensure_not_joined(pki: &Path) -> Result<(), Failure> {
         "nothing was changed",
         remedy!("{}; {}", Tierce::Status, Tierce::Pki),
         remedy!(
-            "to start it: service tierce-agent start; to invite another machine: {}",
-            Tierce::Invite(&"NAME")
+            "to start it: service tierce-agent start; to invite another machine: {}; to replace \
+             its key: {} --replace",
+            Tierce::Invite(&"NAME"),
+            Verb::Join
         ),
     ))
 }

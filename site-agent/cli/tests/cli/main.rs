@@ -30,3 +30,4 @@ mod setup;
 mod status_accuracy;
 mod support;
 mod trail;
+mod twenty_years;

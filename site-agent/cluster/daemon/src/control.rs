@@ -214,8 +214,14 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
             NodeCommand::ReopenTicket(call.ticket, call.requested_at, ack)
         }),
         ReloadSettings(call) => reload_settings(handle, call),
+        ReloadRingKeys(_) => reload_ring_keys(handle),
         ForgetJournal(_) => submit_change(handle, NodeCommand::DiscardJournal),
     }
+}
+
+async fn reload_ring_keys(handle: &NodeHandle) -> Result<(), NodeError> {
+    let result = query_node(handle, NodeCommand::ReloadRingKeys).await?;
+    result.map_err(|e| NodeError::ReloadFailed(e.to_string()))
 }
 
 async fn with_request_timeout<T>(

@@ -81,6 +81,7 @@ pub enum NodeCommand {
     DiscardJournal(AckSender),
     /// Applies a changed node list or new keys.
     ReloadSettings(Box<NodeSettings>, oneshot::Sender<Result<(), NodeRuntimeError>>),
+    ReloadRingKeys(oneshot::Sender<Result<(), NodeRuntimeError>>),
     /// Stops this node's resources and leaves the ring. The sender is dropped when the node has
     /// left.
     Leave(oneshot::Sender<()>),

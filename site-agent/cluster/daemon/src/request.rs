@@ -38,6 +38,7 @@ tierce_rpc::protocol! {
     ReleaseTicket => (),
     ReopenTicket => (),
     ReloadSettings => (),
+    ReloadRingKeys => (),
     ForgetJournal => (),
     AttachAgent => (),
 }
@@ -169,6 +170,10 @@ pub struct ReopenTicket {
 /// Reloads the node list and the site keys from this settings file.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReloadSettings(pub PathBuf);
+
+/// Reads the ring's key files again, and changes no setting.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ReloadRingKeys;
 
 /// Discards the journal of the site's agent.
 #[derive(Debug, Serialize, Deserialize)]

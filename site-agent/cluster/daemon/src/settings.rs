@@ -473,14 +473,26 @@ impl NodeSettings {
             let secret = secret::read(path).map_err(|e| file_error(e.to_string()))?;
             SiteKey::new(&secret).map_err(|e| file_error(e.to_string()))
         };
+        let next_key = self.key_files.last().map(|key| next_ring_key_file(key));
+        let next_key = next_key.filter(|file| file.exists());
         let addresses = self.nodes.iter().map(|node| (NodeId(node.id), node.addresses.clone()));
         Ok(tierce_transport::Settings {
             ring,
             addresses: addresses.collect(),
-            keys: self.key_files.iter().map(read_key).collect::<Result<_, _>>()?,
+            keys: self.key_files.iter().chain(&next_key).map(read_key).collect::<Result<_, _>>()?,
             state_dir: self.state_dir.clone(),
         })
     }
+}
+
+/// The file with the key that is about to replace `key_file`. Meanwhile a node accepts both.
+pub fn next_ring_key_file(key_file: &Path) -> PathBuf {
+    key_file.with_added_extension("next")
+}
+
+/// The id under which a node shows this key, or `None` if the key has an invalid length.
+pub fn ring_key_id(key: &[u8]) -> Option<String> {
+    SiteKey::new(key).ok().map(|key| key.id().to_string())
 }
 
 #[cfg(test)]

@@ -198,6 +198,9 @@ impl NodeTask {
                     Some(NodeCommand::ReloadSettings(settings, reply)) => {
                         drop(reply.send(self.reload_settings(*settings).await));
                     }
+                    Some(NodeCommand::ReloadRingKeys(reply)) => {
+                        drop(reply.send(self.reload_settings(self.settings.clone()).await));
+                    }
                     Some(request) => self.handle_command(request),
                     None => return self.membership.leave().await,
                 },

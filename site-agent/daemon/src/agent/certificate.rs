@@ -1,46 +1,26 @@
-//! Renews the member's certificate, and fetches the authority's revocation list.
+//! Fetches the authority's revocation list, and revokes the certificates of removed members.
 //!
-//! The agent renews the certificate when a third of its lifetime is left, and raises an alarm if
-//! that fails. Every node does this, so a node that stands by for months still has a valid
-//! certificate when it is activated. The agent refuses any peer that presents a revoked
-//! certificate.
+//! The agent refuses any peer that presents a revoked certificate. `crate::keys` renews
+//! certificates.
 
 use std::time::{Duration, SystemTime};
 
 use tierce_config::Config;
-use tierce_link::{Ca, Link, Name, Tenant};
+use tierce_link::{Ca, Link, Name};
 use tierce_remedy::Tierce;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::Input;
 use tokio::time::{Instant, sleep};
 
 use super::Agent;
-use crate::authority::{
-    CertificateError, other_member_addresses, parse_tenant, update_revocation_list,
-};
+use crate::authority::{parse_tenant, update_revocation_list};
 use crate::shared::AgentContext;
 
-const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_hours(1);
+const STANDBY_REVOCATION_FETCH_INTERVAL: Duration = Duration::from_hours(1);
 const REVOCATION_FETCH_INTERVAL: Duration = Duration::from_mins(10);
 /// The wait before an extra fetch of the revocation list. Such a fetch follows a peer's refusal of
 /// our certificate, or a membership change, which may revoke certificates.
 const REVOCATION_FETCH_DELAY: Duration = Duration::from_secs(10);
-
-impl Agent {
-    /// Does not block: the check and any renewal run in their own task.
-    pub(super) fn check_certificate_expiry_if_due(&mut self) {
-        if self.certificate_checked_at.is_some_and(|at| at.elapsed() < CERTIFICATE_CHECK_INTERVAL) {
-            return;
-        }
-        self.certificate_checked_at = Some(Instant::now());
-        let shared = self.shared.clone();
-        tokio::spawn(async move {
-            if let Err(error) = renew_if_expiring(shared.host.link(), &shared.config()).await {
-                shared.raise_alarm(error.to_string());
-            }
-        });
-    }
-}
 
 impl Agent {
     /// Revokes the member's certificates if this machine has the authority's directory, unless the
@@ -110,52 +90,12 @@ fn notify_member_if_revoked(shared: &AgentContext) {
     }
 }
 
-/// Keeps the certificate and the revocation list current while the agent is on standby. Also loads
-/// a certificate that an operator has replaced on disk.
-pub(super) async fn run_renewal_loop(link: &Link, config: &Config) {
+/// Keeps the revocation list current while the agent is on standby.
+pub(super) async fn fetch_revocations_on_standby(link: &Link, config: &Config) {
     loop {
-        let renew = async {
-            let tenant = parse_tenant(config)?;
-            link.reload_tenant_async(&tenant).await?;
-            renew_if_expiring(link, config).await
-        };
-        if let Err(error) = renew.await {
-            tracing::warn!("certificate renewal failed: {error}");
-        }
         if let Err(error) = update_revocation_list(link, config).await {
             tracing::warn!("cannot update the revocation list: {error}");
         }
-        sleep(CERTIFICATE_CHECK_INTERVAL).await;
+        sleep(STANDBY_REVOCATION_FETCH_INTERVAL).await;
     }
-}
-
-async fn renew_if_expiring(link: &Link, config: &Config) -> Result<(), CertificateError> {
-    let (tenant, now) = (parse_tenant(config)?, SystemTime::now());
-    let certificate = link.local_certificates().into_iter().find(|c| c.identity.tenant == tenant);
-    let Some(info) = certificate.filter(|c| c.needs_expiry_warning(now)) else { return Ok(()) };
-    if link.is_local_certificate_revoked(&tenant) {
-        // Do not renew: a revoked member that has the CA directory would readmit itself.
-        return Ok(());
-    }
-    renew_certificate(link, config, &tenant).await.map_err(|cause| CertificateError::NotRenewed {
-        remaining: info.remaining_lifetime(now),
-        cause: cause.into(),
-    })
-}
-
-async fn renew_certificate(
-    link: &Link,
-    config: &Config,
-    tenant: &Tenant,
-) -> Result<(), CertificateError> {
-    if let Some(dir) = config.ca_dir.clone() {
-        let pki = config.pki_dir();
-        tokio::task::spawn_blocking(move || Ca::open(&dir)?.rotate_member_credentials(&pki))
-            .await??;
-        link.reload_tenant_async(tenant).await?;
-    } else {
-        link.renew_certificate(tenant, &other_member_addresses(config)).await?;
-    }
-    tracing::info!("certificate renewed");
-    Ok(())
 }

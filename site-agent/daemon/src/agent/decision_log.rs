@@ -58,6 +58,7 @@ impl Agent {
             // These are routine, or are logged as alarms.
             RegistryEvent::SessionOpened { .. }
             | RegistryEvent::KeyAdded { .. }
+            | RegistryEvent::KeyListChanged
             | RegistryEvent::Proposed { .. } => {}
             _ => {
                 if let Some((ticket, text)) = history::describe_event(event, name) {

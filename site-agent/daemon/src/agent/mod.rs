@@ -157,7 +157,6 @@ struct Agent {
     shutdown_deadline: Option<Instant>,
     /// Stays true after the session has ended.
     has_opened_session: bool,
-    certificate_checked_at: Option<Instant>,
     disk_stall_handovers: Option<tokio::task::JoinHandle<()>>,
     next_revocation_fetch: Instant,
     site_fencers: Vec<site_fencing::SiteFencer>,
@@ -346,7 +345,6 @@ impl Agent {
             headroom: headroom::HeadroomMonitor::default(),
             shutdown_deadline: None,
             has_opened_session: false,
-            certificate_checked_at: None,
             disk_stall_handovers: None,
             next_revocation_fetch: Instant::now(),
             site_fencers: Vec::new(),
@@ -535,7 +533,6 @@ impl Agent {
         self.hand_over_blocked_tickets();
         self.handle_disk_stall().await;
         self.monitor_fence_devices();
-        self.check_certificate_expiry_if_due();
         self.fetch_revocations_if_due();
         None
     }

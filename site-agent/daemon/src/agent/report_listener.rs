@@ -9,6 +9,7 @@ use tierce_link::Link;
 use tokio::sync::oneshot;
 
 use super::certificate;
+use crate::keys::KeyKeeper;
 use crate::report;
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,7 +37,8 @@ impl StandbyListener {
                 crate::authority::serve_invitations_and_joins(&link, &config);
                 tokio::select! {
                     _ = shutdown_rx => {}
-                    () = certificate::run_renewal_loop(&link, &config) => {}
+                    () = certificate::fetch_revocations_on_standby(&link, &config) => {}
+                    () = KeyKeeper::run_on_standby(&link, &config) => {}
                 }
                 Some(link)
             });
@@ -81,8 +83,6 @@ impl Drop for StandbyListener {
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use tierce_link::pki::MemberCredentials;
     use tierce_link::{Ca, Name, Role, Tenant};
     use tierce_tests::wait::Wait;
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn standby_agent_renews_expiring_certificate_once_its_port_is_free() {
+    fn standby_agent_serves_its_authority_once_its_port_is_free() {
         let dir = tempfile::tempdir().unwrap();
         let (ca, data) = (dir.path().join("ca"), dir.path().join("data"));
         let text = format!(
@@ -106,25 +106,24 @@ mod tests {
         let mut config = Config::parse(&text, &dir.path().join("agent.toml")).unwrap();
         let port_blocker = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         config.listen = port_blocker.local_addr().ok();
-        let short_lived_ca = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
-        let short_lived_ca = short_lived_ca.with_certificate_lifetime(Duration::from_secs(5));
-        short_lived_ca
-            .issue_to_dir(Role::Site, &Name::new("paris").unwrap(), &config.pki_dir())
-            .unwrap();
-        let remaining = || {
-            MemberCredentials::load(&config.pki_dir())
-                .unwrap()
-                .cert_info
-                .remaining_lifetime(SystemTime::now())
-        };
-        assert!(remaining() < Duration::from_secs(6));
+        let ca = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
+        let rome = dir.path().join("rome");
+        for (site, dir) in [("paris", &config.pki_dir()), ("rome", &rome)] {
+            ca.issue_to_dir(Role::Site, &Name::new(site).unwrap(), dir).unwrap();
+        }
+        let key = || MemberCredentials::load(&rome).unwrap().cert_info.key;
+        let (old_key, addresses) = (key(), [config.listen_address().to_string()]);
 
         let reports = StandbyListener::spawn(&config).unwrap();
         std::thread::sleep(BIND_RETRY_INTERVAL / 4);
         drop(port_blocker);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         Wait::new("the renewal", Duration::from_secs(20))
             .with_interval(Duration::from_millis(50))
-            .until(|| remaining() >= Duration::from_hours(24));
+            .until(|| {
+                runtime.block_on(tierce_link::join::renew_certificate(&rome, &addresses)).is_ok()
+            });
+        assert_ne!(key(), old_key);
         drop(reports);
     }
 }

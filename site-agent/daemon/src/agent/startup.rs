@@ -37,7 +37,7 @@ use tokio::time::timeout;
 
 use super::standby::Activation;
 use super::{Agent, SignalAction, SignalListener};
-use crate::authority::set_up_certificate_services;
+use crate::authority::serve_invitations_and_joins;
 use crate::backend::SiteBackend;
 use crate::control::response::{error_view, exit_code};
 use crate::history::{History, HistoryError};
@@ -275,7 +275,7 @@ pub(super) async fn start_agent(
     } else {
         host.add_member(member_options(&config)?)?
     };
-    set_up_certificate_services(&host, &member, &config, backend.is_clustered());
+    serve_invitations_and_joins(host.link(), &config);
 
     let mut options =
         RunnerOptions::with_backend(backend.clone(), Config::clone(&config), path.clone());
@@ -312,6 +312,7 @@ pub(super) async fn start_agent(
     tokio::spawn(super::health_publisher::publish_health(shared.clone()));
     tokio::spawn(super::copies::supervise_copies(shared.clone()));
     tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
+    tokio::spawn(crate::keys::proposal::maintain_key_list(shared.clone()));
     tokio::spawn(crate::heap::trim_after_growth());
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
     tokio::spawn(crate::path_mtu::monitor_path_mtus(shared.clone()));

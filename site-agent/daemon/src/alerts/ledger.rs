@@ -60,6 +60,7 @@ pub(super) fn event_for_decision(
         },
         RegistryEvent::KeyAdded { .. }
         | RegistryEvent::ChangeRecorded(_)
+        | RegistryEvent::KeyListChanged
         | RegistryEvent::AttributeSet { .. }
         | RegistryEvent::RecordUpdated { .. }
         | RegistryEvent::Lapsed { .. }

@@ -16,6 +16,7 @@ use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, SiteState};
 use tierce_ticket::failover::SiteIneligibility;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::limits::MAX_SITE_FINDINGS;
+use tierce_ticket::member::Participation;
 use tierce_ticket::registry::{ActiveGrant, FreeReason, Hold, Ownership, Ticket};
 use tierce_ticket::report::{Fault, TicketRecord};
 
@@ -90,6 +91,9 @@ impl AgentSnapshot {
         findings.extend(stalled.map(|name| health::stalled_disk_finding(name.as_str())));
         findings.sort();
         findings.dedup();
+        // This precedes the finding that the authority's site is lost, because it has a way out.
+        let overdue = self.overdue_renewal_finding().filter(|_| self.member_state.is_quorate());
+        findings.splice(..0, overdue);
         // Each site lists its worst fault first, and a stable sort keeps that order.
         findings.extend(self.all_site_findings());
         findings.sort_by_key(|finding| (finding.severity, finding.cause));
@@ -139,7 +143,7 @@ impl AgentSnapshot {
                         {
                             remedy!("repair it; then, {}", self.force_grant_remedy(ticket, other))
                         }
-                        _ => remedy!("repair it; then: {}", no_majority_remedy(member_state)),
+                        _ => remedy!("repair it; then: {}", self.no_majority_reason_and_remedy().1),
                     };
                     Some(finding)
                 }
@@ -164,8 +168,17 @@ impl AgentSnapshot {
         if let Some(clone) = self.local.local_clone_finding.clone() {
             return Finding { severity, cause: Cause::NoMajority, ..clone };
         }
-        let text = format!("no majority is reached: {}", self.member_state.no_quorum_reason());
-        Finding::new(severity, Cause::NoMajority, text, no_majority_remedy(&self.member_state))
+        let (reason, remedy) = self.no_majority_reason_and_remedy();
+        let text = format!("no majority is reached: {reason}");
+        Finding::new(severity, Cause::NoMajority, text, remedy)
+    }
+
+    /// A peer that refuses a certificate is alive, so this site must not go on alone.
+    fn no_majority_reason_and_remedy(&self) -> (String, Remedy) {
+        let state = &self.member_state;
+        let is_out_of_service = matches!(state.participation, Participation::OutOfService(_));
+        let refusal = self.explain_refusal(None).filter(|_| !is_out_of_service);
+        refusal.unwrap_or_else(|| (state.no_quorum_reason(), no_majority_remedy(state)))
     }
 
     /// Reports an outage or impairment of the ticket's service as clients would notice it.
@@ -518,6 +531,8 @@ impl AgentSnapshot {
                     Tierce::SitesRemove(&name)
                 );
                 findings.push(degraded(Cause::MemberLost, text, remedy));
+            } else if let Some((text, remedy)) = self.explain_refusal(Some(name)) {
+                findings.push(degraded(Cause::MemberLost, text, remedy));
             } else if let Some(mut finding) = health::find_voter_fault(&member) {
                 finding.remedy = self.blocked_path_remedy(&member).unwrap_or(finding.remedy);
                 findings.push(finding);
@@ -605,8 +620,9 @@ impl AgentSnapshot {
             let text = "the disk is full, so this site may be unable to vote";
             findings.push(Finding::site_fault(text, remedy));
         }
-        findings
-            .extend(local.certificate_days_remaining().and_then(health::check_certificate_expiry));
+        let unlisted =
+            local.certificate_days_remaining().filter(|_| !local.keys.is_local_key_listed);
+        findings.extend(unlisted.and_then(health::check_certificate_expiry));
         findings.extend(local.fence_device_findings.iter().chain(&local.runner.findings).cloned());
         findings.extend(local.resolver_finding.clone());
         findings.extend(local.peers_with_small_mtu.first().map(|peer| {

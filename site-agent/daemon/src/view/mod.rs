@@ -2,6 +2,7 @@
 //!
 //! Invariant: a member without a majority reports a ticket as `unknown`, never as `free`.
 
+mod certificates;
 mod copies;
 pub(crate) mod findings;
 mod headroom;
@@ -55,6 +56,7 @@ pub(crate) struct LocalAgentState {
     pub(crate) fsync_latency: Duration,
     pub(crate) is_fsync_measured: bool,
     pub(crate) certificate_lifetime_left: Option<Duration>,
+    pub(crate) keys: certificates::KeyListState,
 }
 
 impl LocalAgentState {
@@ -131,6 +133,7 @@ impl AgentSnapshot {
         let certificate_remaining =
             certificate.map(|c| c.remaining_lifetime(std::time::SystemTime::now()));
         let (local_clone_finding, peer_clone_findings) = crate::clones::findings(shared, &config);
+        let keys = certificates::KeyListState::capture(shared.host.link(), &config.tenant);
         let state = shared.state();
         // Without a majority, this member's ledger may lag behind the holder's fence record.
         let applied_index = member_state.is_quorate().then_some(member_state.applied_index);
@@ -168,6 +171,7 @@ impl AgentSnapshot {
             },
             is_fsync_measured: fsync_us != 0,
             certificate_lifetime_left: certificate_remaining,
+            keys: keys.unwrap_or_default(),
         };
         drop(state);
         Self { member_state, local, config, ticket_config_indices: OnceLock::new() }

@@ -39,7 +39,11 @@ impl AgentSnapshot {
             reason,
             remedy,
             findings,
-            warnings: self.headroom_warnings(),
+            warnings: self
+                .headroom_warnings()
+                .into_iter()
+                .chain(self.future_certificate_warning())
+                .collect(),
             tenant: self.config.tenant.clone(),
             member: member_state.local_name.to_string(),
             role: Role::Site,
@@ -58,6 +62,8 @@ impl AgentSnapshot {
             tickets,
             alarms: self.local.alarms.clone(),
             certificate_days_left: self.local.certificate_days_remaining(),
+            certificates: self.local.keys.certificates.clone(),
+            authority: self.local.keys.authority.clone(),
             distrusts_clock: member_state.distrusts_clock,
             evacuation_order: Some(self.config.evacuation_order()),
             evacuations: self.evacuation_views(),

@@ -1,8 +1,6 @@
 //! An attacker on a member's machine. It has that member's certificate, store and signing key, and
 //! can send any message, with any sender ID, at any rate.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,7 +20,6 @@ use tierce_ticket::ids::{
 use tierce_ticket::ledger::{AppendEntries, LedgerMessage, ReadRound};
 use tierce_ticket::message::{Envelope, Hello, Message};
 use tierce_ticket::signature::{PublicKey, Signature, SignatureScheme, SignedStatement, Statement};
-use tierce_wire::{Channel, encode_frame, split_frame};
 use tokio::runtime::{Builder, Runtime};
 
 use super::WAIT_TIMEOUT;
@@ -34,7 +31,6 @@ pub(super) struct HostileMember {
     signing_key: StolenKey,
     link: Link,
     received_messages: Arc<Mutex<Vec<(Identity, Message)>>>,
-    authority_frame_count: Arc<AtomicUsize>,
     _runtime: Runtime,
 }
 
@@ -84,18 +80,14 @@ impl HostileMember {
             link.add_peer(PeerToDial { identity: member_identity(ARBITRATOR), addresses }).unwrap();
         }
         let received = Arc::new(Mutex::new(Vec::new()));
-        let authority_frames = Arc::new(AtomicUsize::new(0));
-        let (log, counter) = (received.clone(), authority_frames.clone());
+        let log = received.clone();
         runtime.spawn(async move {
             while let Some(event) = events.recv().await {
                 if let LinkEvent::Frame { peer, bytes } | LinkEvent::Datagram { peer, bytes } =
                     event
+                    && let Ok(decoded) = tierce_wire::decode_envelope(&bytes)
                 {
-                    if let Ok(decoded) = tierce_wire::decode_envelope(&bytes) {
-                        log.lock().unwrap().push((peer, decoded.envelope.message));
-                    } else if let Ok((Channel::Authority, _)) = split_frame(&bytes) {
-                        counter.fetch_add(1, Relaxed);
-                    }
+                    log.lock().unwrap().push((peer, decoded.envelope.message));
                 }
             }
         });
@@ -117,7 +109,6 @@ impl HostileMember {
             signing_key: key,
             link,
             received_messages: received,
-            authority_frame_count: authority_frames,
             _runtime: runtime,
         };
         hostile.broadcast_as(member_id, &Message::Hello(hostile.hello.clone()));
@@ -174,19 +165,6 @@ impl HostileMember {
     /// Uses the stolen key even if `by` names another member.
     pub(super) fn sign_as(&self, by: MemberId, statement: Statement) -> SignedStatement {
         SignedStatement::new(&self.signing_key, self.cluster_id, by, statement)
-    }
-
-    /// Returns true if member `to` responds to the offer within a second. If `signed` is false, the
-    /// offer carries an invalid signature.
-    pub(super) fn offer_new_ca(&self, to: usize, signed: bool) -> bool {
-        let (nonce, offer) = ([1_u8; 16], [0_u8; 2]);
-        let covered = ("tierce authority 1", self.cluster_id, MEMBER_NAMES[to], nonce, offer);
-        let signature =
-            signed.then(|| self.signing_key.sign(&postcard::to_stdvec(&covered).unwrap()));
-        let frame = (nonce, offer, signature.unwrap_or_default());
-        assert_eq!(self.broadcast_frame(&encode_frame(Channel::Authority, &frame).unwrap()), 2);
-        let answered = || (self.authority_frame_count.swap(0, Relaxed) > 0).then_some(());
-        poll_until(Duration::from_secs(1), answered).is_some()
     }
 
     pub(super) fn last_hello_from(&self, member: usize) -> Hello {

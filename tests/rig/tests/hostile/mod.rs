@@ -114,7 +114,6 @@ fn hostile_arbitrator_cannot_move_ticket_by_request_or_as_leader() {
     attacker.wait_for_message(|m| {
         matches!(m, Message::CommandResult { outcome: CommandOutcome::Refused(_), .. })
     });
-    assert!(!attacker.offer_new_ca(ROME, true));
 
     let signed = |by| Op::Signed(Box::new(attacker.sign_as(by, release.clone())));
     let ops = [
@@ -135,15 +134,12 @@ fn hostile_arbitrator_cannot_move_ticket_by_request_or_as_leader() {
 fn removed_site_is_ignored_despite_valid_certificate() {
     let Some(fixture) = AttackFixture::new(ROME) else { return };
     let (AttackFixture { attacker, rig, .. }, term) = (&fixture, fixture.granted_term);
-    assert!(!attacker.offer_new_ca(ARBITRATOR, false), "a certificate alone proves nothing");
-    assert!(attacker.offer_new_ca(ARBITRATOR, true));
     std::fs::remove_dir_all(rig.shared_path("ca")).unwrap();
     rig.execute_control_op(
         PARIS,
         &ControlOp::RemoveMember { member: MEMBER_NAMES[ROME].to_owned() },
     )
     .unwrap();
-    assert!(!attacker.offer_new_ca(ARBITRATOR, true));
 
     for from in [attacker.member_id, fixture.member_and_session_id(PARIS).0, MemberId(99)] {
         fixture.broadcast_command_as(
@@ -202,17 +198,16 @@ fn removing_ca_site_switches_remaining_members_to_new_ca() {
         |rig: &TwoSiteRig, dir: &str| std::fs::read(rig.shared_path(dir).join("ca.pem")).unwrap();
     let trusted =
         |rig: &TwoSiteRig| ["rome/pki", "zurich/tenants/rig/pki"].map(|dir| read(rig, dir));
-    let refused = rig.execute_control_op(ROME, &ControlOp::NewAuthority).unwrap_err().to_string();
-    assert!(refused.contains("paris has the authority"), "{refused}");
     assert!(trusted(&rig).iter().all(|ca| *ca == read(&rig, "ca")));
 
-    sleep(Duration::from_secs(1));
     rig.execute_control_op(
         ROME,
         &ControlOp::RemoveMember { member: MEMBER_NAMES[PARIS].to_owned() },
     )
     .unwrap();
-    assert!(trusted(&rig).iter().all(|ca| *ca == read(&rig, "rome/authority")));
+    wait_for("the new authority", WAIT_TIMEOUT, || {
+        trusted(&rig).iter().all(|ca| *ca == read(&rig, "rome/authority"))
+    });
     let locked_out = || {
         rig.status(PARIS).filter(|status| {
             status.members.iter().all(|m| m.name == MEMBER_NAMES[PARIS] || !m.connected)
@@ -228,6 +223,5 @@ fn removing_ca_site_switches_remaining_members_to_new_ca() {
     rig.restart_daemon(ROME).unwrap();
     rig.restart_daemon(ARBITRATOR).unwrap();
     wait_for("quorum", WAIT_TIMEOUT, || rig.status(ROME).filter(|status| status.quorate));
-    let refused = rig.execute_control_op(ROME, &ControlOp::NewAuthority).unwrap_err().to_string();
-    assert!(refused.contains("rome has the authority"), "{refused}");
+    assert_eq!(rig.status(ROME).unwrap().authority.unwrap().site, MEMBER_NAMES[ROME]);
 }

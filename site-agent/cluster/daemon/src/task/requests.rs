@@ -19,7 +19,8 @@ impl NodeTask {
             // The event loop handles these requests itself, because they are asynchronous.
             NodeCommand::GetMembership(_)
             | NodeCommand::AgentConnected(..)
-            | NodeCommand::ReloadSettings(..) => {}
+            | NodeCommand::ReloadSettings(..)
+            | NodeCommand::ReloadRingKeys(_) => {}
             NodeCommand::GetCib(reply) => drop(reply.send(self.node.cib().to_xml())),
             NodeCommand::GetCibIfChanged(known_version, reply) => {
                 let cib = self.node.cib();

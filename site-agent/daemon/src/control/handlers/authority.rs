@@ -1,180 +1,248 @@
-//! Handles `tierce pki new-authority`: this site creates a certificate authority and moves all
-//! members to it.
+//! Handles `tierce pki new-authority`, and the part of `tierce nodes remove` that ends all trust.
 
 use std::fs;
-use std::iter::repeat;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use tierce_api::control::{ErrorView, Reply};
+use tierce_api::control::Reply;
 use tierce_config::Config;
-use tierce_link::pki::CertificateGrant;
-use tierce_link::{Ca, Identity, Tenant};
-use tierce_member::CaMigrationStep;
-use tierce_remedy::{Tierce, remedy};
+use tierce_link::pki::{AuthorityLocation, CertInfo, Fingerprint, KeyList};
+use tierce_link::{Ca, Name, Tenant};
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
+use tierce_sys::fs::rename_durably;
 use tierce_ticket::command::Command;
-use tierce_ticket::configuration::MemberInfo;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 
 use super::{HandlerResult, RequestContext};
-use crate::authority::set_up_certificate_services;
-use crate::control::response::{error_view, exit_code};
+use crate::authority::{parse_tenant, serve_invitations_and_joins};
+use crate::control::response::{RequestError, error_view, exit_code, usage_error};
+use crate::keys::proposal::change_key_list;
+use crate::keys::{exchange_with_nodes, ring_key};
 use crate::shared::AgentContext;
 
-const INSPECT_HINT: Tierce<'_> = Tierce::Sites;
+/// A member's key is listed within a few seconds of its admission.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+const LISTING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 impl RequestContext<'_> {
     pub(super) async fn handle_new_authority(&self) -> HandlerResult {
         // Catch up with the ledger first, so that no recently admitted member is left out.
         let (index, _) = self.submit_command(Command::Read, None).await?;
-        let text = self.replace_authority().await.map_err(|failed| *failed)?;
+        let location = self.key_list().and_then(|list| list.authority_location);
+        let peers = self.shared.host.connected_peers(&self.shared.config().tenant);
+        let lost_site = location.map(|at| at.site).filter(|site| {
+            site.as_str() != self.shared.member_name.as_str()
+                && peers.iter().all(|peer| peer.identity.name != *site)
+        });
+        if let Some(site) = lost_site {
+            return self.remove_member(site.as_str()).await;
+        }
+        let text = self.replace_authority(None).await?;
         Ok(self.success_reply(text, index, None))
     }
 
-    /// Moves all members to a new certificate authority, and returns a summary for the operator.
-    /// Nothing changes unless every member agrees to the move.
-    pub(super) async fn replace_authority(&self) -> Result<String, Box<ErrorView>> {
+    pub(super) fn key_list(&self) -> Option<KeyList> {
+        let trust = self.shared.host.link().trust_state(&self.tenant().ok()?)?;
+        trust.key_list().map(|list| KeyList::clone(list))
+    }
+
+    pub(super) fn tenant(&self) -> Result<Tenant, RequestError> {
+        parse_tenant(&self.shared.config()).map_err(|e| usage_error(e.to_string()))
+    }
+
+    /// Makes a new authority on this machine, and returns a summary for the operator. `removed`
+    /// is a former member, whose keys end with the old authority.
+    pub(super) async fn replace_authority(
+        &self,
+        removed: Option<Name>,
+    ) -> Result<String, RequestError> {
         let text = "moving all members to a new authority".to_owned();
         let _ = self.progress.send(Reply::Progress { text }).await;
-        // Run in a separate task, so that a client that disconnects cannot cancel the move halfway
-        // and leave the members with two authorities.
-        let moved = tokio::spawn(move_members_to_new_authority(self.shared.clone())).await;
-        moved.map_err(|e| replacement_not_started_error(&e.to_string()))?
+        let (shared, tenant) = (self.shared.clone(), self.tenant()?);
+        // Run in a separate task, so that a client that disconnects cannot cancel it halfway.
+        let task = tokio::spawn(async move { create_authority(&shared, &tenant, removed).await });
+        let dir = task.await.map_err(AnyError::from).flatten().map_err(|reason| {
+            let next = remedy!("repair that, then: {}", Tierce::PkiNewAuthority);
+            let effect = "the old authority may still be trusted; no service is affected";
+            not_now(format!("the new authority is not in use: {reason}"), effect, next)
+        })?;
+        let config = self.shared.config();
+        let node = config.node.as_ref().map_or(String::new(), |node| format!(" on {node}"));
+        let mut text =
+            format!("all members use a new authority now; back up {}{node}", dir.display());
+        let unlisted = unlisted_machines(&config, self.key_list().as_ref(), &self.members().await);
+        if !unlisted.is_empty() {
+            let names = unlisted.join(", ");
+            text = format!("{text}; the ledger lists no key of {names}: {}", Verb::Invite);
+        }
+        self.inform_nodes().await;
+        Ok(text)
     }
-}
 
-#[allow(clippy::unnecessary_box_returns)] // the callers return `Box<ErrorView>`
-fn replacement_not_started_error(reason: &str) -> Box<ErrorView> {
-    let message = format!("the move to a new authority did not begin: {reason}");
-    let next = remedy!(
-        "repair that and type `{}`, or see docs/trust.md for a move by hand",
-        Tierce::PkiNewAuthority
-    );
-    Box::new(error_view(
-        exit_code::NOT_NOW,
-        message,
-        "the old authority is still trusted",
-        INSPECT_HINT,
-        next,
-    ))
-}
-
-async fn move_members_to_new_authority(
-    shared: Arc<AgentContext>,
-) -> Result<String, Box<ErrorView>> {
-    let members = shared.member.inspect(|m, _| {
-        let registry = m.registry()?;
-        Some(registry.configuration().members().map(|(_, m)| m.clone()).collect::<Vec<_>>())
-    });
-    let members = members.await.flatten();
-    let members =
-        members.ok_or_else(|| replacement_not_started_error("this member has no cluster yet"))?;
-    let requests = run_step_on_members(&shared, &members, repeat(CaMigrationStep::Offer)).await;
-    let requests =
-        requests.map_err(|failed| replacement_not_started_error(&format_failures(&failed)))?;
-
-    let config = shared.config();
-    let dir = config.replacement_ca_dir();
-    let (authority_dir, tenant, all_members) =
-        (dir.clone(), config.tenant.clone(), members.clone());
-    let created = spawn_blocking(move || {
-        create_authority(&authority_dir, &tenant, &all_members, &requests)
-            .map_err(|e| e.to_string())
-    });
-    let grants = created
-        .await
-        .unwrap_or_else(|e| Err(e.to_string()))
-        .map_err(|e| replacement_not_started_error(&e))?;
-
-    let steps =
-        grants.into_iter().map(|CertificateGrant { ca_cert_der: ca, cert_der: cert, .. }| {
-            CaMigrationStep::Install { ca, cert }
-        });
-    let installed = run_step_on_members(&shared, &members, steps).await;
-    shared.set_config(Config { ca_dir: Some(dir.clone()), ..(*shared.config()).clone() });
-    let has_nodes = shared.runner.backend().is_clustered();
-    set_up_certificate_services(&shared.host, &shared.member, &shared.config(), has_nodes);
-    installed.map_err(|failed| partial_install_error(&dir, &failed))?;
-
-    let mut summary = format!("all members use a new authority now; back up {}", dir.display());
-    if let Err(failed) =
-        run_step_on_members(&shared, &members, repeat(CaMigrationStep::Finish)).await
-    {
-        summary = format!(
-            "{summary}; {}: restart it to end its old connections",
-            format_failures(&failed)
-        );
+    async fn members(&self) -> Vec<String> {
+        ledger_member_names(self.shared).await
     }
-    Ok(summary)
-}
 
-struct MemberStepFailure {
-    member: MemberInfo,
-    reason: String,
-}
-
-/// Sends the n-th step to the n-th member, all concurrently. The responses are in the order of
-/// `members`.
-async fn run_step_on_members(
-    shared: &AgentContext,
-    members: &[MemberInfo],
-    steps: impl Iterator<Item = CaMigrationStep>,
-) -> Result<Vec<Vec<u8>>, Vec<MemberStepFailure>> {
-    let mut tasks = JoinSet::new();
-    for (index, (member, step)) in members.iter().zip(steps).enumerate() {
-        let (handle, name) = (shared.member.clone(), member.name.clone());
-        tasks.spawn(async move { (index, handle.request_ca_migration_step(&name, step).await) });
-    }
-    let (mut responses, mut failed) = (vec![Vec::new(); members.len()], Vec::new());
-    for (index, response) in tasks.join_all().await {
-        match response {
-            Ok(bytes) => responses[index] = bytes,
-            Err(reason) => failed.push(MemberStepFailure {
-                member: members[index].clone(),
-                reason: reason.to_string(),
-            }),
+    async fn inform_nodes(&self) {
+        let config = self.shared.config();
+        let site = config.local_member().filter(|_| config.cluster.is_some());
+        if let (Some(site), Ok(tenant)) = (site, self.tenant()) {
+            exchange_with_nodes(self.shared.host.link(), &tenant, &site.addresses).await;
         }
     }
-    if failed.is_empty() { Ok(responses) } else { Err(failed) }
-}
 
-fn format_failures(failed: &[MemberStepFailure]) -> String {
-    let reasons =
-        failed.iter().map(|failure| format!("{} {}", failure.member.name, failure.reason));
-    reasons.collect::<Vec<_>>().join("; ")
-}
-
-#[allow(clippy::unnecessary_box_returns)] // the caller returns `Box<ErrorView>`
-fn partial_install_error(dir: &Path, failed: &[MemberStepFailure]) -> Box<ErrorView> {
-    let message = format!("not all members have the new authority: {}", format_failures(failed));
-    let effect =
-        "the others have it, so a connection between the two groups stays down once it breaks";
-    let issue = failed.iter().map(|failure| {
-        let MemberInfo { role, name, .. } = &failure.member;
-        Tierce::PkiIssue(name, &dir.display(), role, &format!("{name}.new")).to_string()
-    });
-    let issue = issue.collect::<Vec<_>>().join("; ");
-    let next =
-        remedy!("{issue}; replace that member's pki folder with it, then restart each member");
-    Box::new(error_view(exit_code::ERROR, message, effect, INSPECT_HINT, next))
-}
-
-/// Creates the certificate authority in `dir`, and signs each member's certificate request. The
-/// directory is renamed into place, so it appears complete or not at all.
-fn create_authority(
-    dir: &Path,
-    tenant: &str,
-    members: &[MemberInfo],
-    requests: &[Vec<u8>],
-) -> Result<Vec<CertificateGrant>, Box<dyn std::error::Error>> {
-    let staged = dir.with_extension("new");
-    let _ = fs::remove_dir_all(&staged); // a crash may have left an unused authority here
-    let ca = Ca::init(&staged, &Tenant::new(tenant)?)?;
-    let mut grants = Vec::new();
-    for (MemberInfo { role, name, .. }, csr) in members.iter().zip(requests) {
-        let identity: Identity = format!("tierce://{tenant}/{role}/{name}").parse()?;
-        grants.push(ca.sign_csr(identity, csr)?);
+    pub(super) async fn retire_node(&self, node: &str) -> HandlerResult {
+        let (config, tenant) = (self.shared.config(), self.tenant()?);
+        if config.node.as_deref() == Some(node)
+            || config.local_site_nodes().iter().any(|listed| listed.name == node)
+        {
+            let message = format!("{node} is still in agent.toml of the node that acts");
+            let next = remedy!("delete it there, type {}, and repeat this", Tierce::ConfigReload);
+            return Err(not_now(message, "its key is still trusted", next));
+        }
+        let failed = |reason: &dyn std::fmt::Display| {
+            let next = remedy!("when {} shows a majority, repeat this", Tierce::Status);
+            not_now(format!("{node} is not shut out: {reason}"), "its keys may still work", next)
+        };
+        let site = Name::new(&config.site).map_err(|e| failed(&e))?;
+        let (index, _) = self.submit_command(Command::Read, None).await?;
+        let is_its_key = |key: &CertInfo| key.node.as_deref() == Some(node);
+        let new_ring_key = ring_key::key_file(&config).map(|_| ring_key::generate_key());
+        let new_ring_key = new_ring_key.transpose().map_err(|e| failed(&e))?;
+        let had_own_key =
+            self.key_list().is_some_and(|list| list.certificates_of(&site).any(is_its_key));
+        // The node may have obtained a key under a second name.
+        let nodes = config.local_site_nodes();
+        let is_unknown = |name: &String| !nodes.is_empty() && nodes.iter().all(|n| n.name != *name);
+        let edit = |list: &mut KeyList, _: &[Name]| {
+            list.retire_keys(&site, |key| {
+                is_its_key(key) || key.node.as_ref().is_some_and(is_unknown)
+            });
+            if let Some(key) = &new_ring_key {
+                list.set_ring_key(&site, Fingerprint::compute(key));
+            }
+        };
+        change_key_list(self.shared, &tenant, edit).await.map_err(|e| failed(&e))?;
+        let list = self.key_list();
+        let has_shared_key =
+            list.iter().flat_map(|list| list.certificates_of(&site)).any(|key| key.node.is_none());
+        let mut messages = vec![match (had_own_key, has_shared_key) {
+            (true, _) => format!("the key of {node} is retired"),
+            (false, false) => format!("the ledger lists no key of {node}"),
+            (false, true) => format!(
+                "{node} may have the key that the nodes share: type {} on each node, then repeat \
+                 this",
+                Tierce::PkiRotate
+            ),
+        }];
+        if let Some(key) = new_ring_key {
+            ring_key::store_next_key(&config, key).await.map_err(|e| failed(&e))?;
+            messages.push("the ring drops its old key as soon as all nodes are up".to_owned());
+        }
+        let its_location = AuthorityLocation { site, node: Some(node.to_owned()) };
+        if list.is_some_and(|list| list.authority_location == Some(its_location)) {
+            messages.push(format!("{node} had the authority"));
+            messages.push(self.replace_authority(None).await?);
+        } else {
+            self.inform_nodes().await;
+        }
+        Ok(self.success_reply(messages.join("; "), index, None))
     }
-    tierce_sys::fs::rename_durably(&staged, dir).map_err(|e| format!("{}: {e}", dir.display()))?;
-    Ok(grants)
+}
+
+fn not_now(message: String, effect: &str, next: Remedy) -> RequestError {
+    error_view(exit_code::NOT_NOW, message, effect, Tierce::Status, next).into()
+}
+
+async fn ledger_member_names(shared: &AgentContext) -> Vec<String> {
+    let names = shared.member.inspect(|m, _| {
+        Some(m.registry()?.configuration().members().map(|(_, m)| m.name.to_string()).collect())
+    });
+    names.await.flatten().unwrap_or_default()
+}
+
+/// The members and nodes that depend on a certificate of the current authority.
+fn unlisted_machines(config: &Config, list: Option<&KeyList>, members: &[String]) -> Vec<String> {
+    let mut unlisted = Vec::new();
+    for member in members {
+        let certificates = list.iter().flat_map(|list| list.certificates()).map(|c| &c.info);
+        let keys: Vec<_> = certificates.filter(|c| c.identity.name.as_str() == member).collect();
+        if keys.is_empty() {
+            unlisted.push(member.clone());
+        } else if keys.iter().all(|key| key.node.is_some()) {
+            let sites = config.members.iter().filter(|site| site.name == *member);
+            let nodes = sites.flat_map(|site| &site.nodes).map(|node| node.name.clone());
+            unlisted.extend(nodes.filter(|n| keys.iter().all(|key| key.node.as_ref() != Some(n))));
+        }
+    }
+    unlisted
+}
+
+/// Waits until each connection to a member rests on a listed key, and so outlasts the authority.
+async fn wait_for_listed_keys(shared: &AgentContext, tenant: &Tenant) -> Result<(), AnyError> {
+    let deadline = Instant::now() + LISTING_TIMEOUT;
+    loop {
+        let members = ledger_member_names(shared).await;
+        let trust = shared.host.link().trust_state(tenant).ok_or("the member has stopped")?;
+        let peers = shared.host.connected_peers(tenant.as_str()).into_iter().map(|p| p.certificate);
+        let mut keys = peers.chain([trust.local_certificate().info]);
+        let unlisted = keys.find(|key| {
+            members.iter().any(|member| member == key.identity.name.as_str())
+                && trust.key_list().is_none_or(|list| !list.is_listed(key))
+        });
+        match unlisted {
+            None => return Ok(()),
+            Some(key) if Instant::now() >= deadline => {
+                return Err(format!("the ledger lists no key of {} yet", key.identity.name).into());
+            }
+            Some(_) => sleep(LISTING_POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the new authority's directory. It gets that name only after the ledger has committed
+/// the change, so a failure leaves an earlier authority in its place.
+async fn create_authority(
+    shared: &AgentContext,
+    tenant: &Tenant,
+    removed: Option<Name>,
+) -> Result<PathBuf, AnyError> {
+    static STAGING_DIR: Mutex<()> = Mutex::const_new(());
+    let _guard = STAGING_DIR.lock().await;
+    wait_for_listed_keys(shared, tenant).await?;
+    let (config, link) = (shared.config(), shared.host.link().clone());
+    let dir = config.ca_dir.clone().unwrap_or_else(|| config.replacement_ca_dir());
+    let staged = dir.with_added_extension("new");
+    let (new_dir, new_tenant) = (staged.clone(), tenant.clone());
+    let ca = spawn_blocking(move || {
+        let _ = fs::remove_dir_all(&new_dir); // a crash may have left an unused authority here
+        Ca::init(&new_dir, &new_tenant)
+    });
+    let ca = ca.await??;
+    let location = AuthorityLocation { site: Name::new(&config.site)?, node: config.node.clone() };
+    let trust = link.trust_state(tenant).ok_or("the member has stopped")?;
+    let edit = |list: &mut KeyList, _: &[Name]| {
+        list.retain_members(|name| Some(name) != removed.as_ref());
+        let der = ca.certificate_der().to_vec();
+        list.replace_authority(der, location.clone(), |key| trust.is_revoked(key));
+    };
+    change_key_list(shared, tenant, edit).await?;
+    let final_dir = dir.clone();
+    spawn_blocking(move || {
+        if final_dir.exists() {
+            let old = final_dir.with_added_extension("old");
+            let _ = fs::remove_dir_all(&old);
+            rename_durably(&final_dir, &old)?;
+        }
+        rename_durably(&staged, &final_dir)
+    })
+    .await??;
+    shared.set_config(Config { ca_dir: Some(dir.clone()), ..(*shared.config()).clone() });
+    let config = shared.config();
+    spawn_blocking(move || serve_invitations_and_joins(&link, &config)).await?;
+    Ok(dir)
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_api::control::Reply;
-use tierce_link::pki::RevocationTarget;
+use tierce_link::pki::{KeyList, RevocationTarget};
 use tierce_link::{Ca, IdentityError, Name, PkiError, Role};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::command::Command;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{HandlerResult, RequestContext, parse_name};
 use crate::authority::update_revocation_list;
 use crate::control::response::{self, RequestError, error_view, exit_code, usage_error};
+use crate::keys::proposal::change_key_list;
 
 const MEMBER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,27 +37,33 @@ impl RequestContext<'_> {
                 remedy!("at another site: {}", Tierce::SitesRemove(&member)),
             )));
         }
-        let authorities = self.find_authority_sites().await;
+        let location = self.key_list().and_then(|list| list.authority_location);
+        let mut authorities = self.find_authority_sites().await;
+        authorities.extend(location.map(|at| at.site));
         let (index, _) =
             self.submit_command(Command::Remove { name: parse_name(member)? }, None).await?;
         let mut messages = vec![format!("{member} is no longer a member")];
-        let dir = self.shared.config().ca_dir.clone();
+        let config = self.shared.config();
+        let dir = self.run_blocking(move || config.current_ca_dir().map(PathBuf::from)).await?;
         let removes_authority = authorities.contains(&removed);
         let is_authority_unknown = dir.is_none() && authorities.is_empty();
         if let Some(dir) = dir {
-            messages.push(self.revoke_certificates(dir, removed).await?);
+            messages.push(self.revoke_certificates(dir, removed.clone()).await?);
         } else if let Some(site) = authorities.iter().find(|site| **site != removed) {
             messages.push(format!("the agent at {site} revokes its certificates"));
         }
         messages.push(self.wait_for_removal_confirmations(index).await?);
+        let drop_keys = |list: &mut KeyList, _: &[Name]| list.retain_members(|n| *n != removed);
+        // After a failure, any site drops the keys as soon as the member is disconnected.
+        let _ = change_key_list(self.shared, &self.tenant()?, drop_keys).await;
         if removes_authority {
             messages
                 .push(format!("{member} has the authority's folder and could pose as any member"));
-            match self.replace_authority().await {
+            match self.replace_authority(Some(removed)).await {
                 Ok(text) => messages.push(text),
                 Err(mut failed) => {
-                    failed.effect = format!("{}; {}", messages.join("; "), failed.effect);
-                    return Err((*failed).into());
+                    failed.0.effect = format!("{}; {}", messages.join("; "), failed.0.effect);
+                    return Err(failed);
                 }
             }
         } else if is_authority_unknown {

@@ -1,0 +1,292 @@
+//! The list of the machines' keys, which the ledger orders and each machine keeps a copy of.
+//!
+//! A listed key is trusted whatever the dates and the issuer of its certificate. So neither a
+//! wrong clock nor a lost authority can keep members apart. A certificate only introduces a key
+//! that is not listed yet, and its [`Lineage`](super::Lineage) tells a new key from a retired one.
+//! See decision 0084.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+use tierce_sys::fs::AtomicWrite;
+
+use super::cert::is_renewal_due;
+use super::{CertInfo, Fingerprint, KEY_LIST_FILE, PkiError, is_signed_by};
+use crate::error::io_error_at_path;
+use crate::files;
+use crate::identity::Name;
+use crate::limits::{MAX_KEYS_PER_MEMBER, MAX_REMEMBERED_REMOVED_MEMBERS};
+
+/// A member's certificate. Having one does not imply that it is trusted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
+pub struct Certificate {
+    pub(crate) der: Vec<u8>,
+    pub info: CertInfo,
+}
+
+impl TryFrom<Vec<u8>> for Certificate {
+    type Error = &'static str;
+
+    fn try_from(der: Vec<u8>) -> Result<Self, Self::Error> {
+        let info = CertInfo::from_der(&der).ok_or("not the certificate of a member")?;
+        Ok(Self { der, info })
+    }
+}
+
+impl From<Certificate> for Vec<u8> {
+    fn from(certificate: Certificate) -> Self {
+        certificate.der
+    }
+}
+
+/// The machine that has the authority's folder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthorityLocation {
+    pub site: Name,
+    pub node: Option<String>,
+}
+
+/// What the list says about the key in a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyStanding<'a> {
+    /// Only the listed certificate counts, because the key's owner can write any other.
+    Listed(&'a Certificate),
+    /// The machine has replaced its listed key with this one. It needs the authority's signature.
+    Successor,
+    /// The key needs the authority's signature and valid dates.
+    Unlisted,
+    /// The key was replaced, or its machine was removed.
+    Retired,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct MemberKeys {
+    certificates: Vec<Certificate>,
+    /// Several machines may have certificates without a node's name, as Pacemaker's nodes do.
+    has_nodes: bool,
+    /// The version in which a machine was last removed. Earlier invitations are void, because that
+    /// machine may have obtained them under any node's name.
+    min_list_version: u64,
+    /// The version in which the whole member was removed, until it has a key again.
+    removed_in: Option<u64>,
+    /// The SHA-256 of the random key that the site's ring must change to.
+    ring_key: Option<Fingerprint>,
+}
+
+impl MemberKeys {
+    fn position_of_machine(&self, cert: &CertInfo) -> Option<usize> {
+        self.certificates.iter().position(|Certificate { info, .. }| {
+            let is_one_machine = info.node.is_some() || !self.has_nodes;
+            info.node == cert.node
+                && (is_one_machine || info.lineage.has_same_invitation(cert.lineage))
+        })
+    }
+}
+
+/// To change a list, edit the result of [`Self::next_version`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyList {
+    version: u64,
+    /// The authority's certificate, DER.
+    pub(crate) authority: Vec<u8>,
+    pub authority_location: Option<AuthorityLocation>,
+    members: BTreeMap<Name, MemberKeys>,
+}
+
+impl KeyList {
+    /// An empty list of version 0, for the authority with this DER certificate.
+    pub fn new(authority: Vec<u8>) -> Self {
+        Self { version: 0, authority, authority_location: None, members: BTreeMap::new() }
+    }
+
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub fn certificates(&self) -> impl Iterator<Item = &Certificate> {
+        self.members.values().flat_map(|member| &member.certificates)
+    }
+
+    pub fn certificates_of<'a>(
+        &'a self,
+        member: &Name,
+    ) -> impl Iterator<Item = &'a CertInfo> + use<'a> {
+        let certificates = self.members.get(member).into_iter().flat_map(|m| &m.certificates);
+        certificates.map(|certificate| &certificate.info)
+    }
+
+    pub fn ring_key(&self, site: &Name) -> Option<Fingerprint> {
+        self.members.get(site)?.ring_key
+    }
+
+    pub(crate) fn is_member_removed(&self, name: &Name) -> bool {
+        self.members.get(name).is_some_and(|member| member.removed_in.is_some())
+    }
+
+    pub fn has_authority(&self, ca_der: &[u8]) -> bool {
+        Fingerprint::of_public_key(&self.authority) == Fingerprint::of_public_key(ca_der)
+    }
+
+    pub fn standing(&self, cert: &CertInfo) -> KeyStanding<'_> {
+        let Some(member) = self.members.get(&cert.identity.name) else {
+            return KeyStanding::Unlisted;
+        };
+        let has_key = |c: &&Certificate| c.info.key == cert.key && c.info.identity == cert.identity;
+        if let Some(listed) = member.certificates.iter().find(has_key) {
+            return KeyStanding::Listed(listed);
+        }
+        let listed = member.position_of_machine(cert).map(|i| member.certificates[i].info.lineage);
+        match listed {
+            Some(listed) if cert.lineage <= listed => KeyStanding::Retired,
+            Some(listed) if cert.lineage.has_same_invitation(listed) => KeyStanding::Successor,
+            _ if cert.lineage.list_version < member.min_list_version => KeyStanding::Retired,
+            _ => KeyStanding::Unlisted,
+        }
+    }
+
+    pub fn is_listed(&self, cert: &CertInfo) -> bool {
+        matches!(self.standing(cert), KeyStanding::Listed(_))
+    }
+
+    /// True if the certificate ends soon, has not begun, or comes from an earlier authority.
+    pub fn needs_renewal(&self, certificate: &Certificate, now: SystemTime) -> bool {
+        is_renewal_due(&certificate.der, now) || !is_signed_by(&certificate.der, &self.authority)
+    }
+
+    pub fn is_authority_renewal_due(&self, now: SystemTime) -> bool {
+        is_renewal_due(&self.authority, now)
+    }
+
+    /// The version also exceeds those in the certificates, which may come from an earlier ledger.
+    #[must_use]
+    pub fn next_version(&self) -> Self {
+        let known = self.certificates().map(|c| c.info.lineage.list_version);
+        Self { version: known.fold(self.version, u64::max).saturating_add(1), ..self.clone() }
+    }
+
+    /// Lets this list replace an entry of the ledger that cannot be decoded.
+    pub fn raise_version_above(&mut self, version: u64) {
+        self.version = self.version.max(version.saturating_add(1));
+    }
+
+    pub fn has_same_content(&self, other: &Self) -> bool {
+        (&self.authority, &self.authority_location, &self.members)
+            == (&other.authority, &other.authority_location, &other.members)
+    }
+
+    /// Lists a new key, which retires its machine's earlier key. Ignores a key that is listed or
+    /// retired, or that the authority has not certified.
+    pub fn add_key(&mut self, certificate: &Certificate) {
+        let info = &certificate.info;
+        let is_new = matches!(self.standing(info), KeyStanding::Successor | KeyStanding::Unlisted);
+        if !is_new || !is_signed_by(&certificate.der, &self.authority) {
+            return;
+        }
+        let member = self.members.entry(info.identity.name.clone()).or_default();
+        // A member that was invited again leaves its former machines behind. One that was
+        // admitted again with its old key keeps them.
+        if let Some(version) = member.removed_in.take()
+            && info.lineage.list_version >= version
+        {
+            member.min_list_version = version;
+        }
+        match member.position_of_machine(info) {
+            Some(index) => member.certificates[index] = certificate.clone(),
+            None if member.certificates.len() < MAX_KEYS_PER_MEMBER => {
+                member.certificates.push(certificate.clone());
+            }
+            None => {}
+        }
+    }
+
+    /// Replaces the certificate of a listed key. Ignores any other certificate.
+    pub fn apply_renewal(&mut self, renewed: &Certificate) {
+        let member = self.members.get_mut(&renewed.info.identity.name);
+        let mut certificates = member.into_iter().flat_map(|member| &mut member.certificates);
+        if let Some(listed) = certificates.find(|c| c.info.key == renewed.info.key)
+            && is_signed_by(&renewed.der, &self.authority)
+        {
+            *listed = renewed.clone();
+        }
+    }
+
+    /// Takes over the authority's renewed DER certificate, if the listed one is due.
+    pub fn apply_authority_renewal(&mut self, ca_der: &[u8], now: SystemTime) {
+        if self.has_authority(ca_der)
+            && self.is_authority_renewal_due(now)
+            && !is_renewal_due(ca_der, now)
+        {
+            self.authority = ca_der.to_vec();
+        }
+    }
+
+    /// Listed keys stay trusted, unless the old authority has revoked them. All its other
+    /// certificates become worthless.
+    pub fn replace_authority(
+        &mut self,
+        ca_der: Vec<u8>,
+        location: AuthorityLocation,
+        is_revoked: impl Fn(&CertInfo) -> bool,
+    ) {
+        (self.authority, self.authority_location) = (ca_der, Some(location));
+        for member in self.members.values_mut() {
+            member.certificates.retain(|certificate| !is_revoked(&certificate.info));
+        }
+    }
+
+    pub fn set_has_nodes(&mut self, site: &Name, has_nodes: bool) {
+        self.members.entry(site.clone()).or_default().has_nodes = has_nodes;
+    }
+
+    pub fn set_ring_key(&mut self, site: &Name, key: Fingerprint) {
+        self.members.entry(site.clone()).or_default().ring_key = Some(key);
+    }
+
+    /// Retires the keys of `member` that `is_removed` selects, and voids its open invitations.
+    pub fn retire_keys(&mut self, member: &Name, is_removed: impl Fn(&CertInfo) -> bool) {
+        let member = self.members.entry(member.clone()).or_default();
+        member.certificates.retain(|certificate| !is_removed(&certificate.info));
+        member.min_list_version = self.version;
+    }
+
+    /// Drops the keys of all other members.
+    pub fn retain_members(&mut self, is_member: impl Fn(&Name) -> bool) {
+        for (_, member) in self.members.iter_mut().filter(|(name, _)| !is_member(name)) {
+            (member.certificates, member.ring_key) = (Vec::new(), None);
+            member.removed_in.get_or_insert(self.version);
+        }
+        self.authority_location.take_if(|location| !is_member(&location.site));
+        let removed = self.members.iter().filter_map(|(name, m)| Some((m.removed_in?, name)));
+        let mut removed: Vec<_> = removed.map(|(version, name)| (version, name.clone())).collect();
+        removed.sort();
+        for (_, name) in removed.iter().rev().skip(MAX_REMEMBERED_REMOVED_MEMBERS) {
+            self.members.remove(name);
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).unwrap_or_default()
+    }
+
+    /// Returns `None` for malformed bytes.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let list: Self = postcard::from_bytes(bytes).ok()?;
+        super::x509::parse_ca_tenant(&list.authority).map(|_| list)
+    }
+
+    /// A damaged file counts as absent, because the ledger replaces it.
+    pub fn load(dir: &Path) -> Option<Self> {
+        Self::decode(&files::read_bounded_file(&dir.join(KEY_LIST_FILE)).ok()?)
+    }
+
+    pub(crate) fn store_if_newer(&self, dir: &Path) -> Result<(), PkiError> {
+        if Self::load(dir).is_some_and(|stored| stored.version >= self.version) {
+            return Ok(());
+        }
+        let path = dir.join(KEY_LIST_FILE);
+        AtomicWrite::durable().write(&path, self.encode()).map_err(io_error_at_path(&path))
+    }
+}

@@ -95,9 +95,11 @@ pub enum StatusChange {
     },
     /// The attributes of a completed fencing, kept only for display.
     FencingHistoryEntry(Vec<(String, String)>),
-    /// Sets the `#node-unfenced` attribute.
+    /// Sets the attributes `#node-unfenced` and `#digests-all`.
     Unfenced {
         node: String,
+        /// Identifies the definitions of the devices that have unfenced the node.
+        device_digests: String,
     },
     /// Makes the resource's state on the node unknown, so that it is probed again.
     DeleteHistory {
@@ -195,10 +197,11 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
             StatusChange::FencingHistoryEntry(attributes) => {
                 append_fencing_history(doc, status, attributes);
             }
-            StatusChange::Unfenced { node } => {
+            StatusChange::Unfenced { node, device_digests } => {
                 if let Some(state) = find_node_state(doc, status, &mut index, node) {
                     let set = ensure_transient_attributes(doc, state);
                     set_nvpair(doc, set, "#node-unfenced", "1");
+                    set_nvpair(doc, set, "#digests-all", device_digests);
                 }
             }
             StatusChange::DeleteHistory { node, rsc, instance } => {

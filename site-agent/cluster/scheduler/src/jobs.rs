@@ -36,6 +36,8 @@ pub enum JobKind {
     Fence {
         /// `off`, `reboot`, or `on` for unfencing.
         action: String,
+        /// What a successful unfencing records in [`StatusChange::Unfenced`].
+        device_digests: String,
     },
     Shutdown,
     /// Changes the status section without running an agent.
@@ -199,9 +201,10 @@ impl Transition<'_> {
         let meta = |name: &str| action.meta.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
         let node = self.node_name(action.node).to_owned();
         match (action.task, action.rsc) {
-            (Task::Fence, _) => {
-                JobKind::Fence { action: meta("stonith_action").unwrap_or_else(|| "reboot".into()) }
-            }
+            (Task::Fence, _) => JobKind::Fence {
+                action: meta("stonith_action").unwrap_or_else(|| "reboot".into()),
+                device_digests: meta("digests_all").unwrap_or_default(),
+            },
             (Task::Shutdown, _) => JobKind::Shutdown,
             (_, None) => JobKind::Pseudo,
             (Task::ClearFailcount, Some(rsc)) => {

@@ -332,6 +332,9 @@ pub(crate) struct Resource<'a> {
     pub dangling_migrations: Vec<NodeIx>,
     /// The resource's `lrm_resource` element on each node.
     pub history: Vec<(NodeIx, Element<'a>)>,
+    /// The elements of `history` by which the resource is active. A node can have several elements
+    /// for an anonymous clone, one for each instance number that it has ever used.
+    pub active_history: Vec<(NodeIx, Element<'a>)>,
 
     /// The id in the history, if it differs from `id`.
     pub id_in_history: Option<&'a str>,

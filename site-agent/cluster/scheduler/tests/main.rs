@@ -5,6 +5,7 @@
 mod bad_input;
 mod cases;
 mod monitor;
+mod needless_actions;
 mod nodes;
 mod optional_sections;
 mod placement;

@@ -10,23 +10,23 @@ use tierce_scheduler::{Error, schedule};
 const NOW_EPOCH_SECONDS: i64 = 1_700_000_000;
 
 /// Builds the CIB of a cluster with the nodes `n1` and `n2`.
-struct CibBuilder {
+pub(crate) struct CibBuilder {
     schema: &'static str,
     cluster_options_xml: String,
     resources: String,
-    constraints: String,
+    pub(crate) constraints: String,
     /// The transient attributes and history of each cluster node. `None` is a node that left
     /// unexpectedly.
     node_attributes_and_histories: [Option<(String, String)>; 2],
-    remote_histories: Vec<(&'static str, String)>,
+    pub(crate) remote_histories: Vec<(&'static str, String)>,
 }
 
-fn nvpair(name: &str, value: &str) -> String {
+pub(crate) fn nvpair(name: &str, value: &str) -> String {
     format!(r#"<nvpair id="{name}-{value}" name="{name}" value="{value}"/>"#)
 }
 
 impl CibBuilder {
-    fn new(resources: &str) -> Self {
+    pub(crate) fn new(resources: &str) -> Self {
         let up = || Some((String::new(), String::new()));
         Self {
             schema: "pacemaker-3.9",
@@ -38,24 +38,24 @@ impl CibBuilder {
         }
     }
 
-    fn without_fencing(mut self) -> Self {
+    pub(crate) fn without_fencing(mut self) -> Self {
         self.cluster_options_xml += &nvpair("stonith-enabled", "false");
         self
     }
 
-    fn with_history(mut self, member: usize, history: &str) -> Self {
+    pub(crate) fn with_history(mut self, member: usize, history: &str) -> Self {
         self.node_attributes_and_histories[member - 1].as_mut().expect("the member is there").1 +=
             history;
         self
     }
 
-    fn with_node_attribute(mut self, member: usize, name: &str, value: &str) -> Self {
+    pub(crate) fn with_node_attribute(mut self, member: usize, name: &str, value: &str) -> Self {
         self.node_attributes_and_histories[member - 1].as_mut().expect("the member is there").0 +=
             &nvpair(name, value);
         self
     }
 
-    fn to_xml(&self) -> String {
+    pub(crate) fn to_xml(&self) -> String {
         let mut status = String::new();
         for (i, member) in self.node_attributes_and_histories.iter().enumerate() {
             let n = i + 1;
@@ -94,7 +94,7 @@ validate-with="{}"><configuration><crm_config>
         simulate::simulate_xml(self.to_xml(), &request, now)
     }
 
-    fn simulate(&self) -> ExecutionTrace {
+    pub(crate) fn simulate(&self) -> ExecutionTrace {
         let outcome = self.try_simulate().expect("it can be scheduled");
         let block = outcome.stdout.split("Executing Cluster Transition:").nth(1).unwrap_or("");
         let block = block.split("Revised Cluster Status:").next().unwrap_or("");
@@ -104,20 +104,20 @@ validate-with="{}"><configuration><crm_config>
     }
 }
 
-struct ExecutionTrace {
-    actions: Vec<String>,
-    simulation_output: SimulationOutput,
+pub(crate) struct ExecutionTrace {
+    pub(crate) actions: Vec<String>,
+    pub(crate) simulation_output: SimulationOutput,
 }
 
 impl ExecutionTrace {
-    fn expect_action_index(&self, action: &str) -> usize {
+    pub(crate) fn expect_action_index(&self, action: &str) -> usize {
         self.actions
             .iter()
             .position(|l| l == action)
             .unwrap_or_else(|| panic!("{action} is not in {:#?}", self.actions))
     }
 
-    fn assert_action_order(&self, steps: &[&str]) {
+    pub(crate) fn assert_action_order(&self, steps: &[&str]) {
         for pair in steps.windows(2) {
             assert!(
                 self.expect_action_index(pair[0]) < self.expect_action_index(pair[1]),
@@ -127,7 +127,7 @@ impl ExecutionTrace {
         }
     }
 
-    fn assert_no_action(&self, action: &str) {
+    pub(crate) fn assert_no_action(&self, action: &str) {
         assert!(
             !self.actions.iter().any(|l| l.contains(action)),
             "{action} in {:#?}",
@@ -142,22 +142,22 @@ impl ExecutionTrace {
     }
 }
 
-fn primitive_xml(id: &str, class: &str, agent: &str, children: &str) -> String {
+pub(crate) fn primitive_xml(id: &str, class: &str, agent: &str, children: &str) -> String {
     let provider = if class == "ocf" { r#" provider="pacemaker""# } else { "" };
     format!(
         r#"<primitive id="{id}" class="{class}"{provider} type="{agent}">{children}</primitive>"#
     )
 }
 
-fn dummy_xml(id: &str, children: &str) -> String {
+pub(crate) fn dummy_xml(id: &str, children: &str) -> String {
     primitive_xml(id, "ocf", "Dummy", children)
 }
 
-fn meta_xml(id: &str, name: &str, value: &str) -> String {
+pub(crate) fn meta_xml(id: &str, name: &str, value: &str) -> String {
     format!(r#"<meta_attributes id="{id}-meta">{}</meta_attributes>"#, nvpair(name, value))
 }
 
-fn single_op_history(
+pub(crate) fn single_op_history(
     id: &str,
     class: &str,
     agent: &str,
@@ -174,16 +174,21 @@ transition-key="1:1:{target_rc}:x"/></lrm_resource>"#
     )
 }
 
-fn started_history(id: &str) -> String {
+pub(crate) fn started_history(id: &str) -> String {
     single_op_history(id, "ocf", "Dummy", "start", 0, 0)
 }
 
-fn stopped_history(id: &str) -> String {
+pub(crate) fn stopped_history(id: &str) -> String {
     single_op_history(id, "ocf", "Dummy", "monitor", 7, 7)
 }
 
 /// Records a probe on `n1` and `n2` that found the resource stopped.
-fn with_stopped_probes(cluster: CibBuilder, id: &str, class: &str, agent: &str) -> CibBuilder {
+pub(crate) fn with_stopped_probes(
+    cluster: CibBuilder,
+    id: &str,
+    class: &str,
+    agent: &str,
+) -> CibBuilder {
     let history = single_op_history(id, class, agent, "monitor", 7, 7);
     cluster.with_history(1, &history).with_history(2, &history)
 }
@@ -425,7 +430,7 @@ fn mark_first_node_shut_down(text: &str) -> String {
     )
 }
 
-fn simulate_cib(text: String) -> SimulationOutput {
+pub(crate) fn simulate_cib(text: String) -> SimulationOutput {
     let args = ["-x", "-", "-S", "-G", "graph"].map(str::to_owned);
     let request = SimulationRequest::parse(args).expect("the options are known");
     simulate::simulate_xml(

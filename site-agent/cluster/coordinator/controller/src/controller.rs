@@ -183,6 +183,7 @@ struct PendingFencing {
     target_node: String,
     /// `off`, `reboot`, or `on` for unfencing.
     action: String,
+    device_digests: String,
 }
 
 impl PendingFencing {
@@ -381,8 +382,8 @@ impl Controller {
 
     fn handle_call_finished(&mut self, id: CallId, succeeded: bool) {
         let Some(call) = self.pending_calls.remove(&id) else { return };
-        if let Some(PendingFencing { target_node: node, action }) = &call.fencing {
-            self.handle_fencing_result(node, action, succeeded);
+        if let Some(fencing) = &call.fencing {
+            self.handle_fencing_result(fencing, succeeded);
         }
         if !succeeded {
             let reason = format!("{} did not end as planned", call.description);
@@ -420,17 +421,18 @@ impl Controller {
         }
     }
 
-    fn handle_fencing_result(&mut self, node: &str, action: &str, succeeded: bool) {
-        let node = node.to_owned();
+    fn handle_fencing_result(&mut self, fencing: &PendingFencing, succeeded: bool) {
+        let node = fencing.target_node.clone();
         if !succeeded {
             *self.fencing_failures_by_node.entry(node).or_insert(0) += 1;
             return;
         }
         self.fencing_failures_by_node.remove(&node);
-        if action == "on" {
+        if !fencing.cuts_power() {
+            let device_digests = fencing.device_digests.clone();
             return self
                 .pending_effects
-                .push_back(Effect::WriteStatus(StatusChange::Unfenced { node }));
+                .push_back(Effect::WriteStatus(StatusChange::Unfenced { node, device_digests }));
         }
         // The fenced node will never respond to its pending calls.
         self.pending_calls.retain(|_, call| call.executing_node.as_ref() != Some(&node));
@@ -563,7 +565,7 @@ impl Controller {
         for call in self.pending_calls.values_mut().filter(|call| call.fencing.is_some()) {
             let is_same_fencing =
                 |index: &usize| match (&graph.job(*index).kind, &graph.job(*index).node) {
-                    (JobKind::Fence { action }, Some(node)) => {
+                    (JobKind::Fence { action, .. }, Some(node)) => {
                         action != "on" && call.powers_off(node)
                     }
                     _ => false,
@@ -667,10 +669,13 @@ impl Controller {
                 let (rsc, task, interval) = (rsc.clone(), task.clone(), *interval);
                 Effect::CancelRecurring { call, node, rsc, task, interval_ms: interval }
             }
-            JobKind::Fence { action } => {
+            JobKind::Fence { action, device_digests } => {
                 pending.executing_node = None;
-                pending.fencing =
-                    Some(PendingFencing { target_node: node.clone(), action: action.clone() });
+                pending.fencing = Some(PendingFencing {
+                    target_node: node.clone(),
+                    action: action.clone(),
+                    device_digests: device_digests.clone(),
+                });
                 pending.response_deadline += self.limits.fencing_timeout;
                 Effect::Fence { call, node, action: action.clone() }
             }

@@ -86,7 +86,8 @@ fn run_scheduler(
         Duration::from_millis(ms).clamp(MIN_CLUSTER_RECHECK_INTERVAL, CLUSTER_RECHECK_INTERVAL)
     });
     let jobs = plan.jobs();
-    let cuts_power = |work: &JobKind| matches!(work, JobKind::Fence { action } if action != "on");
+    let cuts_power =
+        |work: &JobKind| matches!(work, JobKind::Fence { action, .. } if action != "on");
     let fenced = jobs.iter().filter(|job| cuts_power(&job.kind)).filter_map(|job| job.node.clone());
     let fenced: BTreeSet<String> = fenced.collect();
     let changes = if fenced.is_empty() { Vec::new() } else { plan.changes() };

@@ -94,9 +94,12 @@ impl<'a> Transition<'a> {
             }
             return;
         }
+        if self.is_superseded_history(rsc, node, xml) {
+            return;
+        }
         if self.has_agent_changed(rsc, xml) {
             self.schedule_resource_delete(rsc, node, false);
-            self.require_unfencing(rsc, Some(node), "Device definition changed");
+            self.require_unfencing(rsc, node, "Device definition changed");
             for n in self.rscs[rsc].running_on.clone() {
                 self.ensure_op(rsc, Task::Stop, 0, Some(n), false);
             }
@@ -140,6 +143,13 @@ impl<'a> Transition<'a> {
                 self.handle_op_digest_change(rsc, node, entry);
             }
         }
+    }
+
+    /// Returns true if the resource runs on `node` by another element than `xml`. The definition
+    /// that `xml` records then says nothing about the running resource.
+    fn is_superseded_history(&self, rsc: RscIx, node: NodeIx, xml: Element<'a>) -> bool {
+        let mut active = self.rscs[rsc].active_history.iter().filter(|(on, _)| *on == node);
+        active.clone().next().is_some() && active.all(|(_, other)| other.node_id() != xml.node_id())
     }
 
     fn has_agent_changed(&self, rsc: RscIx, xml: Element<'a>) -> bool {
@@ -268,7 +278,7 @@ impl<'a> Transition<'a> {
             self.restart_or_reload[rsc].restart_reason = Some("");
             return;
         }
-        self.require_unfencing(rsc, None, "Device parameters changed");
+        self.require_unfencing(rsc, node, "Device parameters changed");
         if reloadable && !self.rscs[rsc].is_fence_device {
             self.request_reload(rsc, node);
             return;

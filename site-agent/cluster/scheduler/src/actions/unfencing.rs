@@ -165,23 +165,24 @@ impl Transition<'_> {
         }
     }
 
-    /// Makes unfencing required because `device` has changed. A `node` of `None` means all of the
-    /// device's allowed nodes.
-    pub(super) fn require_unfencing(&mut self, device: RscIx, node: Option<NodeIx>, reason: &str) {
-        if !self.unfencing_enabled || !self.rscs[device].is_fence_device {
+    /// Makes the unfencing of `node` required, because `device` runs there with an old definition.
+    /// For each other node, its own `#digests-all` decides.
+    pub(super) fn require_unfencing(&mut self, device: RscIx, node: NodeIx, reason: &str) {
+        if !self.unfencing_enabled
+            || !self.rscs[device].is_fence_device
+            || !self.status.is_online_and_clean(node)
+            || self.status[node].shutting_down
+        {
             return;
         }
-        for candidate in self.nodes.keys() {
-            let n = &self.status[candidate];
-            let is_allowed = self.constraints[device].node_scores[candidate.0 as usize].is_allowed;
-            let is_affected = node.map_or(is_allowed, |only| only == candidate);
-            if !is_affected || !n.online || n.unclean || n.shutting_down {
-                continue;
-            }
-            let unfence = self.ensure_unfence_action(candidate);
-            let a = &mut self.actions[unfence];
-            a.optional = false;
-            a.reason.get_or_insert_with(|| reason.to_owned());
-        }
+        let unfence = self.ensure_unfence_action(node);
+        let a = &mut self.actions[unfence];
+        a.optional = false;
+        a.reason.get_or_insert_with(|| reason.to_owned());
+    }
+
+    pub(crate) fn is_unfencing(&self, action: ActIx) -> bool {
+        let node = self.actions[action].node;
+        node.is_some_and(|node| self.unfence_actions.get(&node) == Some(&action))
     }
 }

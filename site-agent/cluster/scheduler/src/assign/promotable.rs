@@ -342,7 +342,11 @@ impl<'a> Placer<'_, 'a> {
         if self.placement[clone].is_undecided {
             return;
         }
-        let col = self.constraints.colocations[ix].clone();
+        let mut col = self.constraints.colocations[ix].clone();
+        if !self.rscs[clone].promotable && col.score >= INFINITY {
+            // No instance could ever have the role, so the dependent would never run.
+            col.primary_role = None;
+        }
         if self.rscs[clone].promotable
             && col.primary_role.is_some()
             && self.rscs[dependent].parent.is_some_and(|p| self.rscs[p].promotable)

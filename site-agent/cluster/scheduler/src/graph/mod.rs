@@ -100,7 +100,7 @@ impl Transition<'_> {
             inputs.dedup();
             graph.synapses.push(Synapse { action: ix, inputs });
         }
-        self.drop_cyclic_load_limiting_edges(&mut graph);
+        self.drop_cyclic_soft_edges(&mut graph);
         graph
     }
 
@@ -108,10 +108,16 @@ impl Transition<'_> {
     /// The inputs of resource actions are examined before those of cluster-wide actions, newest
     /// first. So in a cycle, the resource that was scheduled last is the one that stops waiting for
     /// capacity.
-    fn drop_cyclic_load_limiting_edges(&self, graph: &mut TransitionGraph) {
+    ///
+    /// A probe likewise stops waiting for an unfencing that waits for it. That happens if a
+    /// resource must stop before the unfencing, and its dependent may run on the same node.
+    fn drop_cyclic_soft_edges(&self, graph: &mut TransitionGraph) {
         let soft = flag::SERIALIZE | flag::WAIT_FOR_CAPACITY;
         let is_soft = |first: ActIx, then: ActIx| {
-            self.actions[then].predecessors.iter().any(|e| e.first == first && e.flags & soft != 0)
+            let action = &self.actions[then];
+            action.predecessors.iter().any(|e| e.first == first && e.flags & soft != 0)
+                || (action.task, action.interval_ms) == (Task::Monitor, 0)
+                    && self.is_unfencing(first)
         };
         let mut synapse_index = vec![usize::MAX; self.actions.len()];
         for (i, s) in graph.synapses.iter().enumerate() {

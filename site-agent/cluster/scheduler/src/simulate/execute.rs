@@ -72,14 +72,12 @@ fn execute_action(
     }
     match a.task {
         Task::Fence => {
-            let op = a
-                .meta
-                .iter()
-                .find(|(k, _)| k == "stonith_action")
-                .map_or("reboot", |(_, v)| v.as_str());
+            let meta = |name| a.meta.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str());
+            let op = meta("stonith_action").unwrap_or("reboot");
             let _ = writeln!(execution.action_log, "  * Fencing {node} ({op})");
             let edit = if op == "on" {
-                StatusChange::Unfenced { node }
+                let device_digests = meta("digests_all").unwrap_or_default().to_owned();
+                StatusChange::Unfenced { node, device_digests }
             } else {
                 StatusChange::Fenced { node }
             };

@@ -103,6 +103,9 @@ impl<'a> UnpackedCluster<'a> {
             expired.rsc != rsc || expired.node != node || expired.call_id > started
         });
         self.rscs[rsc].history.push((node, xml));
+        if self.rscs[rsc].role.is_active() {
+            self.rscs[rsc].active_history.push((node, xml));
+        }
         self.record_active_recurring_ops(rsc, node, &entries);
         self.record_activity_and_recovery(rsc, node, &replay);
         let r = &mut self.rscs[rsc];

@@ -480,6 +480,7 @@ impl<'a> Resource<'a> {
             state_known_on: Vec::new(),
             dangling_migrations: Vec::new(),
             history: Vec::new(),
+            active_history: Vec::new(),
             id_in_history: None,
         }
     }

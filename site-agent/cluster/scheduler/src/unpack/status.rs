@@ -26,6 +26,11 @@ enum JoinState {
     Other,
 }
 
+/// Reads a flag that may also hold the time at which it was set.
+fn is_true_or_nonzero(value: &str) -> bool {
+    values::parse_leading_integer(value).map_or(values::parse_bool(value) == Some(true), |n| n != 0)
+}
+
 impl<'a> UnpackedCluster<'a> {
     pub(super) fn unpack_status(&mut self, status: Option<Element<'a>>) -> Result<(), Error> {
         let Some(status) = status else { return Ok(()) };
@@ -40,7 +45,8 @@ impl<'a> UnpackedCluster<'a> {
             if self.nodes[node].kind == NodeKind::Member {
                 self.unpack_cluster_node_state(node, xml);
             }
-            self.nodes[node].was_fenced = values::is_true(xml.attr("node_fenced"));
+            // A live Pacemaker writes the time of the fencing.
+            self.nodes[node].was_fenced = xml.attr("node_fenced").is_some_and(is_true_or_nonzero);
             node_states.push((node, xml));
         }
         self.mark_inquorate_nodes_for_fencing();
@@ -192,9 +198,7 @@ impl<'a> UnpackedCluster<'a> {
     }
 
     pub(super) fn is_shutdown_requested(&self, node: NodeIx) -> bool {
-        self.node_attribute(node, "shutdown").is_some_and(|w| {
-            values::parse_leading_integer(w).map_or(values::parse_bool(w) == Some(true), |n| n != 0)
-        })
+        self.node_attribute(node, "shutdown").is_some_and(is_true_or_nonzero)
     }
 
     /// With `no-quorum-policy=fence`, marks the online nodes of an inquorate partition for fencing.

@@ -738,6 +738,15 @@ fn attribute_values_of_changed_elements(live: &Document, after: &Document) -> BT
     removed.chain(new).flat_map(|(_, values)| values.iter().cloned()).collect()
 }
 
+fn without_maintenance(live: &Document) -> Document {
+    let mut doc = live.clone();
+    let pairs = live.root().descendants().filter(|e| e.attr("name") == Some("maintenance-mode"));
+    for pair in pairs {
+        doc.set_attr(pair.node_id(), "value", "false");
+    }
+    doc
+}
+
 fn find_newly_planned_disruptions(
     live: &Document,
     after: &Document,
@@ -768,7 +777,8 @@ fn find_newly_planned_disruptions(
         (is_removed(id) || stops_all(&new_plan)) && !stops_all(&live_plan)
     };
     let is_in_maintenance = |doc| SiteSafeguard::Recovery.is_disabled_in(doc, now);
-    let ends_maintenance = is_in_maintenance(live) && !is_in_maintenance(after);
+    let held_back_plan = (is_in_maintenance(live) && !is_in_maintenance(after))
+        .then(|| predict_disruptions(without_maintenance(live), now).unwrap_or_default());
     let disabled = resources_with_meta_attribute(after, "target-role", |role| {
         role.eq_ignore_ascii_case("stopped")
     });
@@ -777,7 +787,7 @@ fn find_newly_planned_disruptions(
     let mentioned_families: BTreeSet<_> =
         mentioned.iter().filter_map(|name| families.family_of(name)).collect();
     let is_intended = |id: &String| {
-        if ends_maintenance
+        if held_back_plan.as_ref().is_some_and(|plan| plan.stop_nodes_by_resource.contains_key(id))
             || disabled.contains(id.as_str())
             || families.family_of(id).is_some_and(|family| mentioned_families.contains(&family))
         {

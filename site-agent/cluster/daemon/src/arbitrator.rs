@@ -14,7 +14,7 @@ use tierce_sys::clock::boottime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use crate::limits::ARBITRATOR_RETRY_DELAY;
+use crate::limits::{ARBITRATOR_REDISCOVERY_TIME, ARBITRATOR_RETRY_DELAY};
 use crate::settings::ArbitratorSettings;
 
 /// A ring that has exactly half of the votes.
@@ -24,6 +24,8 @@ pub(crate) struct TiedRing {
     /// Names the members. The arbitrator's grant is for this name, so it outlasts a change of the
     /// ring that keeps the members.
     pub(crate) half_name: String,
+    /// The half has had no quorum since its start, so the other one may be serving.
+    pub(crate) is_newcomer: bool,
     /// How long this half lets the other one ask first.
     pub(crate) handicap: Duration,
 }
@@ -93,7 +95,9 @@ async fn request_verdicts_while_tied(
             changed = tied_ring.changed() => if changed.is_ok() { continue } else { return },
             () = sleep(delay.unwrap_or_default()), if tied.is_some() => {}
         }
-        let Some(TiedRing { ring, half_name: name, handicap }) = tied else { continue };
+        let Some(TiedRing { ring, half_name: name, is_newcomer, handicap }) = tied else {
+            continue;
+        };
         let sent_at = boottime();
         let is_renewal = || {
             current_grant.as_ref().is_some_and(|(half, until)| *half == name && boottime() < *until)
@@ -109,6 +113,13 @@ async fn request_verdicts_while_tied(
             }
             Err(reason) => Err(reason),
         };
+        // A newcomer may merely be the first to notice that the arbitrator is back. It would then
+        // fence the half that serves, so it lets this grant expire.
+        if is_newcomer && is_failing && matches!(verdict, Ok(Verdict::Granted(_))) {
+            is_failing = false;
+            next_delay = Some(VERDICT_GRANT_DURATION + ARBITRATOR_REDISCOVERY_TIME);
+            continue;
+        }
         let delay = match &verdict {
             Ok(Verdict::Granted(_)) => VERDICT_GRANT_DURATION / 3,
             Ok(Verdict::Denied(time)) => *time.min(&VERDICT_GRANT_DURATION) + handicap,

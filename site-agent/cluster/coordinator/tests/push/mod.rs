@@ -334,6 +334,8 @@ fn maintenance_can_end_although_it_has_held_stops_back() {
     assert_eq!(push_edit(&mut site, false, |text| disable_r1(&text)), None);
     assert!(site.resource_host("r2").is_some());
     let end = |text: String| text.replace(r#"mode" value="true""#, r#"mode" value="false""#);
+    let end_and_stop_all = |text: String| add_option(&end(text), "symmetric-cluster", "false");
+    assert!(push_edit(&mut site, false, end_and_stop_all).is_some());
     assert_eq!(push_edit(&mut site, false, end), None);
     assert_eq!(site.resource_host("r2"), None);
 }

@@ -146,7 +146,7 @@ impl NodeTask {
                 self.submit_status_changes(vec![record.to_status_change(Some(call))]);
                 match self.take_tie_fencing(call) {
                     Some(node) if ok => Input::FencedToBreakTie(node),
-                    Some(_) => return,
+                    Some(_) => return self.record_failed_tie_fencing(),
                     None => Input::CommandFinished { call, succeeded: ok },
                 }
             }

@@ -23,6 +23,7 @@ use crate::arbitrator::{TieVerdict, TiedRing};
 use crate::findings::is_confirmed_down;
 use crate::limits::{
     ARBITRATOR_ANSWER_TIME, FENCING_TIMEOUT, HEALTH_CHECK_INTERVAL, MAX_PENDING_TIE_TIME,
+    TIE_FENCING_RETRY_INTERVAL,
 };
 use crate::tie::{select_preferred_node, select_turn, time_until_turn, wait_for_turn_or_power_off};
 
@@ -45,6 +46,8 @@ struct Tie {
     /// Whether the arbitrator's last answer was a grant. `None` before its first answer.
     has_grant: Option<bool>,
     ring_with_proof: Option<RingId>,
+    failed_fencings: u32,
+    fencing_failed_at: Duration,
     /// A message, or the end of the tie, cancels the fencings that wait for their turn.
     cancel_tx: watch::Sender<()>,
 }
@@ -90,6 +93,8 @@ impl NodeTask {
                 turn: select_turn(is_preferred, settled_at <= now, is_lowest),
                 has_grant: None,
                 ring_with_proof: None,
+                failed_fencings: 0,
+                fencing_failed_at: Duration::ZERO,
                 cancel_tx: watch::channel(()).0,
             });
         }
@@ -133,6 +138,7 @@ impl NodeTask {
         self.arbitrator.request_verdicts_for(asks.then(|| TiedRing {
             ring,
             half_name: tie.members.iter().map(ToString::to_string).collect::<Vec<_>>().join("+"),
+            is_newcomer,
             handicap: if is_newcomer {
                 HEALTH_CHECK_INTERVAL
             } else if tie.is_preferred || tie.has_grant == Some(true) {
@@ -171,7 +177,16 @@ impl NodeTask {
         let (cib, context) = (self.node.cib(), RuleContext::default());
         let options = ClusterOptions::from_document(cib, &IdIndex::new(cib), &context);
         let action = options.get("fencing-action").unwrap_or_default().to_owned();
-        if is_newcomer && !is_true(options.get("startup-fencing")) {
+        let max_attempts = options.get("fencing-max-attempts").and_then(|n| n.parse().ok());
+        let has_failed_too_often = self.tie.current.as_ref().is_some_and(|tie| {
+            max_attempts.is_some_and(|max: u32| tie.failed_fencings >= max.max(1))
+                && read_clock().monotonic < tie.fencing_failed_at + TIE_FENCING_RETRY_INTERVAL
+        });
+        // During maintenance, services may run on a node whose agent an administrator has stopped.
+        if is_true(options.get("maintenance-mode"))
+            || is_newcomer && !is_true(options.get("startup-fencing"))
+            || has_failed_too_often
+        {
             return;
         }
         let reason = if is_newcomer {
@@ -184,6 +199,13 @@ impl NodeTask {
             let call = u64::MAX - self.allocate_request_id(None);
             self.tie.fencings.insert(call, node.clone());
             self.start_fencing(call, node, &action, reason.to_owned());
+        }
+    }
+
+    pub(super) fn record_failed_tie_fencing(&mut self) {
+        if let Some(tie) = &mut self.tie.current {
+            tie.failed_fencings = tie.failed_fencings.saturating_add(1);
+            tie.fencing_failed_at = read_clock().monotonic;
         }
     }
 

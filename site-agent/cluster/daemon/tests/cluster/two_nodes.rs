@@ -65,6 +65,21 @@ fn cut_without_reachable_arbitrator_leaves_the_serving_node_on() {
 }
 
 #[test]
+fn tie_during_maintenance_fences_no_node() {
+    if !has_prerequisites(&[]) {
+        return;
+    }
+    let (sites, host, idle) = start_pairs(false);
+    run_tierce_cli(&sites, host, "cluster set --maintenance on").unwrap();
+    sites.net().isolate(ARBITRATOR_INDEX);
+    // Outside maintenance, a node without power is fenced at once.
+    sites.bmc(idle).lock_machine().power_off();
+    sleep(3 * LAPSE_TIME);
+    let history = run_tierce_cli(&sites, host, "fence history").unwrap();
+    assert!(!history.contains("without power"), "{history}");
+}
+
+#[test]
 fn two_node_cut_spares_the_serving_node_and_a_lone_node_starts_after_confirm_off() {
     if !has_prerequisites(&[]) {
         return;

@@ -18,6 +18,7 @@ const NON_COMMAND_PHRASES: &[&str] = &[
     "tierce authority 1",
     "tierce invitation ",
     "tierce statement 1",
+    "tierce store 1",
     // The gate's nftables table is also called `tierce`.
     "table inet tierce",
     // The import recognizes an exported file by this line, so the line must stay the same even if

@@ -486,7 +486,8 @@ mod tests {
             assert_eq!(Refusal::from_close_code(refusal.close_code()), Some(refusal));
         }
         assert_eq!(Refusal::from_close_code(VarInt::from_u32(0)), None);
-        assert_eq!(Refusal::from_close_code(VarInt::from_u32(0x5400 + 19)), None);
+        let first_unused = 0x5400 + u32::try_from(Refusal::ALL.len()).unwrap();
+        assert_eq!(Refusal::from_close_code(VarInt::from_u32(first_unused)), None);
         assert_eq!(Refusal::from_close_code(VarInt::MAX), None);
     }
 }

@@ -88,9 +88,9 @@ async fn connect_site_without_hello(
 
 /// Hand-encoded in version 1 of the wire format.
 fn encode_hello() -> Vec<u8> {
-    let mut hello = 36u32.to_be_bytes().to_vec();
+    let mut hello = 44u32.to_be_bytes().to_vec();
     hello.extend(b"TRCE");
-    for field in [77u64, 1, 0, 0] {
+    for field in [77u64, 1, 0, 0, 0] {
         hello.extend(field.to_be_bytes());
     }
     hello

@@ -21,9 +21,9 @@ use crate::request::{
     CompareCib, ConfirmNodeDown, GetAlertAgents, GetFencings, GetMembership, GetState, HoldTickets,
     NodeState, ObserveTickets, ReloadSettings, Request, TestDevices,
 };
+use crate::request_record::PendingRecord;
 pub use crate::settings::DEFAULT_CONTROL_SOCKET;
 use crate::settings::NodeSettings;
-use crate::trail::node::PendingRecord;
 use crate::view::{FenceTestResult, FencingView, MembershipView};
 
 /// How long a client waits for a response. It exceeds the node's `CONTROL_REQUEST_TIMEOUT`, so that

@@ -46,6 +46,7 @@ pub mod metrics;
 pub mod observation;
 pub mod repairs;
 pub mod request;
+mod request_record;
 pub mod settings;
 pub mod store;
 pub mod trail;

@@ -265,29 +265,7 @@ mod page {
     use super::{InactiveValue, Scope, Support, table};
 
     const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/cib-support.md");
-    const PAGE_PREFACE: &str = "\
-# What Tierce's own nodes carry out
-
-This page lists each part of a CIB, and says what [a site of Tierce's own nodes](site.md) does with
-it. It is generated from `site-agent/cluster/cib/src/support/table.rs`.
-
-| carried out | meaning |
-|---|---|
-| yes | The nodes do what Pacemaker's documentation says. |
-| nothing to do | It describes something, and asks for nothing. |
-| no effect | The site accepts it. A push says that it changes nothing. |
-| refused | The site refuses a change that adds it, even with `--force`. |
-
-If you need something that is refused, keep Pacemaker and
-[run Tierce beside it](site.md#with-a-pacemaker-that-is-there-already). This page does not limit
-such a site. `tierce cib verify` and `tierce config import cib` name these parts of a file.
-
-A site that already has a refused part keeps running. You can still edit that part, remove it, and
-change everything else. Options and meta-attributes with names of your own are stored, and rules can
-read them. [Fencing](fencing.md) has the parameters of fence devices.
-
-`op @name` is an attribute of an element. `a//b` means `b` anywhere inside `a`.
-";
+    const PAGE_PREFACE: &str = include_str!("page_preface.txt");
 
     fn render_page() -> String {
         let mut page = PAGE_PREFACE.to_owned();

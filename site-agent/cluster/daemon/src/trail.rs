@@ -1,8 +1,6 @@
 //! The parts of the audit trail that the agent and the node process share: the identity of a
 //! client, and the directory in which records wait for the ledger.
 
-pub(crate) mod node;
-
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;

@@ -8,10 +8,10 @@ use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::history::StatusChange;
 use tokio::net::unix::UCred;
 
-use super::{Spool, identify_caller, new_record};
 use crate::error::NodeError;
 use crate::handle::{NodeCommand, NodeHandle};
 use crate::request::Request;
+use crate::trail::{Spool, identify_caller, new_record};
 
 enum CibEdit {
     Patch(String),

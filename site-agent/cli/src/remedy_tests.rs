@@ -77,7 +77,7 @@ fn help_and_prose_name_only_commands_and_options_that_exist() {
     /// occur in cryptographic domain separators. The fourth is handled before the arguments are
     /// parsed.
     const UNCHECKED_COMMAND_PREFIXES: &[&str] =
-        &["authority ", "invitation ", "statement ", "pacemaker-compat "];
+        &["authority ", "invitation ", "statement ", "store 1", "pacemaker-compat "];
     let mut grammar = Cli::command();
     grammar.build();
     assert_eq!(find_unknown_subcommand_or_option(&grammar, "tickets grnat web"), Some("grnat"));

@@ -334,10 +334,21 @@ fn maintenance_can_end_although_it_has_held_stops_back() {
     assert_eq!(push_edit(&mut site, false, |text| disable_r1(&text)), None);
     assert!(site.resource_host("r2").is_some());
     let end = |text: String| text.replace(r#"mode" value="true""#, r#"mode" value="false""#);
-    let end_and_stop_all = |text: String| add_option(&end(text), "symmetric-cluster", "false");
-    assert!(push_edit(&mut site, false, end_and_stop_all).is_some());
     assert_eq!(push_edit(&mut site, false, end), None);
     assert_eq!(site.resource_host("r2"), None);
+}
+
+#[test]
+fn end_of_maintenance_excuses_no_other_stop() {
+    let mut site = site_with_dependent_resources();
+    let begin = |text: String| add_option(&text, "maintenance-mode", "true");
+    assert_eq!(push_edit(&mut site, false, begin), None);
+    let end_and_stop_all = |text: String| {
+        let ended = text.replace(r#"mode" value="true""#, r#"mode" value="false""#);
+        add_option(&ended, "symmetric-cluster", "false")
+    };
+    assert!(push_edit(&mut site, false, end_and_stop_all).is_some());
+    assert!(site.resource_host("r3").is_some());
 }
 
 #[test]

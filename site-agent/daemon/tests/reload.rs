@@ -26,6 +26,7 @@ const TOP_LEVEL_CONFIG_EDITS: &[&str] = &[
     "ca = 'other'",
     "listen = '127.0.0.1:1'",
     "control = 'other'",
+    "status-group = 'root'",
     "metrics = '127.0.0.1:1'",
     "profile = 'wan'",
     "timing = { promise = '7s' }",

@@ -86,7 +86,7 @@ fn cluster_with_unprobed_dependent(device_digest: &str) -> CibBuilder {
         .with_history(1, &with_digest(&device("start", 0), device_digest))
         .with_history(1, &(started_history("a") + &started_history("b")))
         .with_history(2, &(device("monitor", 7) + &started_history("a")));
-    cluster.constraints = r#"<rsc_order id="ab" first="a-clone" then="b-clone"/>"#.to_owned();
+    cluster.constraints = r#"<rsc_order id="ab" first="a-clone" then="b-clone"/>"#.into();
     cluster
 }
 

@@ -145,6 +145,12 @@ pub struct StatusView {
     /// Risks that do not affect `health`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Finding>,
+    /// The keys in which the compared sites differ from each other, or this site from the ledger.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<crate::differences::DifferenceView>,
+    /// The sites whose keys this site knows, including itself.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub compared_sites: Vec<String>,
     pub tenant: String,
     /// The name of the member that produced this view.
     pub member: String,
@@ -441,6 +447,9 @@ pub struct PlanView {
     /// Describes services that may still run at the last holder. Empty if none are known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub risk: String,
+    /// How the service at `to` differs from that at `from`, unless a site has accepted it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<crate::differences::DifferenceView>,
     /// Tells the operator how to reverse the change.
     pub undo: String,
 }

@@ -31,7 +31,7 @@ pub use host::{
 };
 pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
-pub use task::diagnostics::{EchoResponse, JournalInfo};
+pub use task::diagnostics::{EchoResponse, JournalInfo, MAX_DESCRIPTION_BYTES};
 pub use task::links::{PeerConnectivity, connection_timers};
 pub use task::{
     MemberCounters, MemberCountersSnapshot, MemberEvent, MemberHandle, MemberUnavailable,

@@ -467,6 +467,7 @@ impl MemberTask {
                     self.dial_ledger_members();
                     self.broadcast_connected_peers();
                     self.broadcast_headroom();
+                    self.broadcast_description();
                     self.emit_event(MemberEvent::Reconfigured);
                 }
                 Effect::LeaderChanged(leader) => {

@@ -1,12 +1,12 @@
 //! `tierce config`: checks, shows and reloads agent.toml.
 
+mod diff;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use std::time::Duration;
-use tierce_api::control::{ControlOp, Role};
 use tierce_config::{
     Config, ConfigError, Diagnostic, DiagnosticLevel, check_config, check_referenced_files,
 };
@@ -18,11 +18,9 @@ use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::escape_controls;
 use crate::import;
-use crate::local;
 use crate::local::default_config_path;
 use crate::protection::{check_overlap_protection, fail_on_protection_error};
-use crate::table::{Table, Tone};
-use crate::tickets::submit_change;
+use crate::table::Tone;
 
 /// The commands for agent.toml.
 #[derive(Clone, Debug, Subcommand)]
@@ -35,9 +33,9 @@ pub(crate) enum ConfigCommand {
     Show(ConfigFileArgs),
     /// Prints the digest of the settings that must be the same at all sites.
     Digest(ConfigFileArgs),
-    /// Compares the file's digest with those of the running agent and the other sites.
+    /// Names the keys and resources that differ between the sites, their nodes and the ledger.
     Diff(ConfigFileArgs),
-    /// Makes the daemons on this machine read agent.toml again.
+    /// Puts agent.toml in force on this machine, and on the other nodes of its site.
     Reload,
     /// Converts a booth, corosync, sbd or Pacemaker configuration, and reports on each setting.
     #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
@@ -86,13 +84,11 @@ pub(crate) fn run(ctx: &CliContext, command: ConfigCommand) -> Result<Exit, Fail
         ConfigCommand::Check(file) => run_config_check(ctx, &file.path()),
         ConfigCommand::Show(file) => print_config(ctx, &file.path()),
         ConfigCommand::Digest(file) => print_digest(ctx, &file.path()),
-        ConfigCommand::Diff(file) => compare_digests(ctx, &file.path()),
+        ConfigCommand::Diff(file) => diff::diff(ctx, &file.path()),
         ConfigCommand::Export(ExportCommand::Booth { file, to }) => {
             import::export(ctx, &load_config(&file.path())?, to.as_deref())
         }
-        ConfigCommand::Reload => {
-            submit_change(ctx, &local::daemon_client(ctx), ControlOp::Reload, Duration::ZERO)
-        }
+        ConfigCommand::Reload => diff::reload(ctx),
         ConfigCommand::Import(command) => import::import(ctx, &command),
         ConfigCommand::Advise(args) => advise::run(ctx, &args),
     }
@@ -388,38 +384,6 @@ fn print_digest(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
         ctx.out.print_line(&digest)?;
     }
     Ok(Exit::Ok)
-}
-
-fn compare_digests(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
-    let file = encode_hex(&load_config(path)?.shared_settings_digest());
-    let status = local::daemon_client(ctx).fetch_status(false)?;
-    let differing_members: Vec<&str> = status
-        .members
-        .iter()
-        .filter(|m| m.same_config == Some(false))
-        .map(|m| m.name.as_str())
-        .collect();
-    let same = file == status.config_digest && differing_members.is_empty();
-    if ctx.out.is_machine_readable() {
-        ctx.out.print_serialized(&json!({
-            "file": file, "daemon": status.config_digest, "member": status.member,
-            "membersThatDiffer": differing_members, "same": same,
-        }))?;
-    } else {
-        let mut table = Table::new(&["WHAT", "DIGEST", "AGAINST THE DAEMON"]);
-        let label = |same: bool| if same { "same" } else { "DIFFERS" };
-        let known = |m: &tierce_api::control::MemberView| m.same_config.map(label);
-        let daemon = format!("daemon of {}", status.member);
-        table.push_row(vec![daemon.into(), (&status.config_digest).into(), "".into()]);
-        let against = label(file == status.config_digest);
-        table.push_row(vec![path.display().to_string().into(), file.into(), against.into()]);
-        for m in status.members.iter().filter(|m| m.name != status.member && m.role == Role::Site) {
-            let label = known(m).unwrap_or("unknown");
-            table.push_row(vec![format!("daemon of {}", m.name).into(), "".into(), label.into()]);
-        }
-        ctx.out.print(&table.render(ctx.out.uses_colour()))?;
-    }
-    Ok(if same { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })
 }
 
 fn encode_hex(bytes: &[u8]) -> String {

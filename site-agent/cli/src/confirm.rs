@@ -109,6 +109,9 @@ pub(crate) fn format_plan(plan: &PlanView, colour: bool) -> String {
             let _ = writeln!(out, "{label}: {}", escape_controls(text));
         }
     }
+    for difference in &plan.differences {
+        let _ = writeln!(out, "differs: {}", escape_controls(&difference.to_string()));
+    }
     if let Some(reason) = &plan.refusal {
         let refused = Tone::Bad.colourize("refused now", colour);
         let _ = writeln!(out, "{refused}: {}", escape_controls(&reason.to_string()));

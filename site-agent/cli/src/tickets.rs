@@ -407,7 +407,10 @@ pub(crate) fn submit_change(
     request: ControlOp,
     wait: Duration,
 ) -> Result<Exit, Failure> {
-    let done = client.request_change(request, wait)?;
+    print_success(ctx, client.request_change(request, wait)?)
+}
+
+pub(crate) fn print_success(ctx: &CliContext, done: CommandSuccess) -> Result<Exit, Failure> {
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&Reply::Done(done))?;
     } else {

@@ -90,6 +90,8 @@ pub fn check_config(config: &Config) -> Vec<Diagnostic> {
     checker.check_alerts(config);
     checker.check_tickets(config);
     checker.check_root_ticket(config);
+    checker.check_local_keys(config);
+    checker.check_accepted_differences(config);
     checker.diagnostics.sort_by_key(|f| f.level);
     checker.diagnostics
 }

@@ -34,7 +34,9 @@ mod protection;
 mod referenced_files;
 mod reload;
 mod root_ticket;
+mod shared_settings;
 mod short_lease;
+mod site_file;
 pub mod speakers;
 mod tickets;
 pub mod types;
@@ -55,7 +57,9 @@ pub use nodes::{NODE_SOCKET_NAME, node_settings_to_toml_fragments};
 pub use referenced_files::check_referenced_files;
 pub use root_ticket::INITRAMFS_DATA_DIR;
 use serde::de::DeserializeOwned;
+pub use shared_settings::policy_settings;
 pub use short_lease::needs_kernel_enforcement;
+pub use site_file::{MergeError, merge_site_file, site_file_digest};
 pub use tierce_api::units::{ParseSpanError, Span};
 pub use tierce_guard_client::GuardMode;
 use tierce_sys::fs::AtomicWrite;
@@ -132,6 +136,9 @@ impl Config {
             return Err(ConfigError::Invalid { path: path.to_owned(), diagnostics });
         }
         config.resolve_paths(path);
+        if let Some(cluster) = &mut config.cluster {
+            cluster.source_digest.0 = site_file_digest(text).unwrap_or_default();
+        }
         if config.ca_dir.is_none() {
             let candidates = [config.replacement_ca_dir(), config.initial_ca_dir()];
             config.ca_dir = candidates.into_iter().find(|dir| dir.is_dir());

@@ -65,6 +65,10 @@ pub struct Config {
     /// How long this site's disk may stall before its automatic tickets move to a fit site.
     /// Default: 30s.
     pub max_disk_stall: Option<Span>,
+    /// The keys under a ticket in which this site may differ from the others without a warning,
+    /// such as `ticket.web.address`. See [differences.md](differences.md).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_differences: Vec<String>,
     /// Lease times that differ from the profile.
     #[serde(default)]
     pub timing: TimingConfig,
@@ -647,7 +651,13 @@ pub struct ClusterConfig {
     /// The node's guard applies its last resort this many milliseconds before the lease ends.
     /// Default: `watchdog` of `[timing]`.
     pub guard_margin_ms: Option<u64>,
+    /// Further tables that each node keeps for itself, such as `ticket.web.bgp`. See
+    /// [differences.md](differences.md).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_keys: Vec<String>,
     pub dump: Option<DumpConfig>,
+    #[serde(skip)]
+    pub(crate) source_digest: crate::site_file::SourceDigest,
 }
 
 /// With this table, the node announces its own crash, and keeps its power until its dump has ended.

@@ -22,6 +22,7 @@
 //! | `alerts` | sends events to the configured alert hooks |
 //! | `history` | stores ledger decisions for queries |
 //! | `health` | this site's faults, as published to the other sites |
+//! | `comparison` | the keys in which the sites' configurations differ |
 //! | `authority` | joins and revocations |
 //! | `metrics` | Prometheus and health |
 //! | [`report`] | collects this machine's part of a diagnostic report |
@@ -38,6 +39,7 @@ mod capabilities;
 mod cli;
 mod clock;
 mod clones;
+mod comparison;
 mod control;
 mod copy_facts;
 mod data;
@@ -54,6 +56,7 @@ mod metrics;
 mod outage_timing;
 mod path_mtu;
 mod processes;
+mod reload;
 pub mod report;
 pub mod routes;
 pub mod runner;

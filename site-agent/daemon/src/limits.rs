@@ -199,5 +199,26 @@ pub(crate) const RELOAD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reload waits for the certificate's files. Renewals go on meanwhile.
 pub const CERTIFICATE_RELOAD_WAIT: Duration = Duration::from_secs(1);
 
+/// How often an agent asks its node whether the site has a newer `agent.toml`.
+pub const SITE_FILE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub const SITE_FILE_CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause before a node tries again to put the site's file in force.
+pub const SITE_FILE_RETRY_DELAY: Duration = Duration::from_secs(3);
+/// How long a ring must have had quorum before a node shares an edited file.
+pub const SITE_FILE_RESTORE_GRACE: Duration = Duration::from_secs(2);
+/// An outdated node delays its activation at most this long to get the site's file.
+pub const SITE_FILE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Status names a node that has not confirmed the site's file after this time.
+pub const SITE_FILE_LAG_REPORT_DELAY: Duration = Duration::from_secs(10);
+/// How long a reload on standby waits for the active agent to tell the ledger's policies.
+pub const STANDBY_POLICY_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many replaced copies of `agent.toml` a node keeps.
+pub const MAX_PREVIOUS_SITE_FILES: usize = 8;
+/// A site repeats its description this often, because a full queue drops it.
+pub const DESCRIPTION_RESEND_INTERVAL: Duration = Duration::from_mins(5);
+/// Applies separately to the differences between sites, and to those from the ledger.
+pub const MAX_REPORTED_DIFFERENCES: usize = 256;
+pub const MAX_DIFFERENCE_WARNINGS: usize = 8;
+
 /// The time for a standby's clean shutdown and its start, when an operator restarts it.
 pub(crate) const STANDBY_RESTART_TIMEOUT: Duration = Duration::from_mins(10);

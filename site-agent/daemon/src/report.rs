@@ -20,6 +20,7 @@ use tierce_sys::clock::{boottime, unix_time};
 use tierce_sys::process::{CaptureLimit, ProgramRunner};
 use tierce_trace::{Redactions, Redactor, ReportArchive};
 
+pub(crate) use self::redact::is_harmless_parameter;
 use crate::backend;
 use crate::format::format_utc;
 use crate::limits::{DIAGNOSTIC_QUERY_TIMEOUT, MAX_DIAGNOSTIC_OUTPUT_BYTES};

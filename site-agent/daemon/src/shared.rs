@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tierce_api::control::AlarmView;
+use tierce_api::differences::DifferenceView;
 use tierce_api::finding::Finding;
 use tierce_config::Config;
 use tierce_member::{Host, MemberHandle};
@@ -92,6 +93,14 @@ pub(crate) struct LapseTotals {
 }
 
 #[derive(Debug, Default)]
+pub(crate) struct SiteComparison {
+    /// The sites whose descriptions were compared.
+    pub(crate) sites: Vec<String>,
+    /// The most serious kind comes first.
+    pub(crate) differences: Vec<DifferenceView>,
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct AgentState {
     /// The time at which each node's agent last sent a request about its copies.
     pub(crate) node_last_seen: BTreeMap<String, Instant>,
@@ -109,6 +118,9 @@ pub(crate) struct AgentState {
     /// The names of the cluster's nodes and resources. The redaction of fault messages must not
     /// mistake them for secrets.
     pub(crate) cluster_object_names: Vec<String>,
+    pub(crate) site_comparison: Arc<SiteComparison>,
+    /// The members of the ring on which the site's `agent.toml` is not in force.
+    pub(crate) nodes_with_other_file: Vec<String>,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_stalled: bool,
     pub(crate) peers_with_small_mtu: Vec<MemberName>,

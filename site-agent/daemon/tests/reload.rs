@@ -42,6 +42,7 @@ const TOP_LEVEL_CONFIG_EDITS: &[&str] = &[
     "alert = [{ name = 'log', program = ['/bin/true'] }]",
     "fence = [{ site = 'rome', device = [{ machine = 'rome', agent = 'fence_dummy' }] }]",
     "ticket = [{ name = 'web', gate = [{ handler = ['/bin/true'] }] }, { name = 'db' }]",
+    "accept-differences = ['ticket.db.address']",
 ];
 
 /// A new value for each key of `[[ticket]]`. The test fails if a key is missing here.

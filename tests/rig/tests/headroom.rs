@@ -131,7 +131,8 @@ fn lapses_appear_in_history_and_metrics_with_their_causes() {
     sleep(outage);
     cluster.rig.start_daemon(HOLDER).unwrap();
     cluster.wait_for_lapse(DelayCause::Restart);
-    assert_eq!(cluster.rig.status(STANDBY).unwrap().warnings, []);
+    let warnings = cluster.rig.status(STANDBY).unwrap().warnings;
+    assert!(!warnings.iter().any(|w| w.text.contains("headroom")), "{warnings:?}");
 
     cluster.cut_holder(outage);
     cluster.wait_for_lapse(DelayCause::Network);
@@ -195,7 +196,7 @@ fn status_warns_of_a_tolerated_cut_and_new_lease_times_stop_nothing() {
                     && status.tickets.iter().all(|ticket| ticket.policy.stop_budget == budget)
             })
         });
-        assert_eq!(status.warnings, []);
+        assert!(!status.warnings.iter().any(|w| w.text.contains("headroom")), "{status:?}");
     }
     // Until then, the last long lease would hide a stop budget that is too long.
     sleep(Duration::from_secs(5));

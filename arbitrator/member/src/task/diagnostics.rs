@@ -1,7 +1,8 @@
-//! Echo probes, and the exchange of headroom between sites. Both are for display only, so they
-//! bypass the protocol core and the ledger.
+//! Echo probes, and the exchange of headroom and descriptions between sites. All are for display
+//! only, so they bypass the protocol core and the ledger.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tierce_link::{Identity, Name, Role as LinkRole};
@@ -16,11 +17,15 @@ use super::{MemberHandle, MemberTask, MemberUnavailable, TaskInput};
 use crate::clocks;
 use crate::journal::Journal;
 
+/// A description shares its stream with the ledger, so it is no larger than a part of a snapshot.
+pub const MAX_DESCRIPTION_BYTES: usize = tierce_ticket::limits::SNAPSHOT_PART_BYTES;
+
 #[derive(Serialize, Deserialize)]
 enum DiagnosticMessage {
     EchoRequest { sent_at: HolderTime },
     EchoResponse { sent_at: HolderTime, journal: JournalInfo },
     Headroom(HeadroomReport),
+    Description(Arc<str>),
 }
 
 /// A member's answer to a probe. Both times are on this member's clock.
@@ -45,13 +50,19 @@ pub(crate) enum DiagnosticInput {
     Probe(HolderTime, mpsc::Sender<EchoResponse>),
     SetHeadroom(HeadroomReport),
     QueryHeadroom(oneshot::Sender<BTreeMap<MemberName, HeadroomReport>>),
+    SetDescription(Arc<str>),
+    QueryDescriptions(oneshot::Sender<BTreeMap<MemberName, Arc<str>>>),
 }
 
 #[derive(Default)]
 pub(super) struct DiagnosticState {
     echo_listeners: Vec<mpsc::Sender<EchoResponse>>,
+    /// The connected peers whose certificate is a site's.
+    pub(super) connected_sites: BTreeSet<MemberName>,
     /// Includes this site.
     pub(super) headroom_by_site: BTreeMap<MemberName, HeadroomReport>,
+    /// Includes this site.
+    pub(super) descriptions_by_site: BTreeMap<MemberName, Arc<str>>,
 }
 
 impl MemberHandle {
@@ -81,6 +92,21 @@ impl MemberHandle {
         let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
         reports.await.unwrap_or_default()
     }
+
+    /// Sends a description of this site's configuration to the other sites, now and whenever they
+    /// connect. Arbitrators never get it. Sites ignore one above [`MAX_DESCRIPTION_BYTES`].
+    pub async fn publish_description(&self, description: Arc<str>) {
+        let input = DiagnosticInput::SetDescription(description);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+    }
+
+    /// Returns the last description of this site and of each connected one.
+    pub async fn descriptions_by_site(&self) -> BTreeMap<MemberName, Arc<str>> {
+        let (reply, descriptions) = oneshot::channel();
+        let input = DiagnosticInput::QueryDescriptions(reply);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+        descriptions.await.unwrap_or_default()
+    }
 }
 
 impl MemberTask {
@@ -103,6 +129,13 @@ impl MemberTask {
             DiagnosticInput::QueryHeadroom(reply) => {
                 let _ = reply.send(self.diagnostics.headroom_by_site.clone());
             }
+            DiagnosticInput::SetDescription(description) => {
+                self.diagnostics.descriptions_by_site.insert(local_name, description);
+                self.broadcast_description();
+            }
+            DiagnosticInput::QueryDescriptions(reply) => {
+                let _ = reply.send(self.diagnostics.descriptions_by_site.clone());
+            }
         }
     }
 
@@ -113,6 +146,9 @@ impl MemberTask {
         from: &MemberName,
         frame: &[u8],
     ) -> Option<()> {
+        let is_between_sites = self.identity.role == LinkRole::Site
+            && peer.role == LinkRole::Site
+            && self.connected_peers.contains(from);
         match postcard::from_bytes(frame).ok()? {
             DiagnosticMessage::EchoRequest { sent_at } => {
                 let journal = self.journal_info();
@@ -122,23 +158,34 @@ impl MemberTask {
             DiagnosticMessage::EchoResponse { sent_at, journal } => {
                 self.deliver_echo(from, sent_at, journal);
             }
-            DiagnosticMessage::Headroom(report) => {
-                if self.identity.role == LinkRole::Site
-                    && peer.role == LinkRole::Site
-                    && self.connected_peers.contains(from)
-                {
-                    self.diagnostics.headroom_by_site.insert(from.clone(), report);
-                }
+            DiagnosticMessage::Headroom(report) if is_between_sites => {
+                self.diagnostics.headroom_by_site.insert(from.clone(), report);
             }
+            DiagnosticMessage::Description(text) if text.len() > MAX_DESCRIPTION_BYTES => {
+                return None;
+            }
+            DiagnosticMessage::Description(text) if is_between_sites => {
+                self.diagnostics.descriptions_by_site.insert(from.clone(), text);
+            }
+            DiagnosticMessage::Headroom(_) | DiagnosticMessage::Description(_) => {}
         }
         Some(())
     }
 
     pub(super) fn broadcast_headroom(&self) -> Option<()> {
         let report = *self.diagnostics.headroom_by_site.get(&self.member.settings().name)?;
+        self.send_to_sites(&DiagnosticMessage::Headroom(report))
+    }
+
+    pub(super) fn broadcast_description(&self) -> Option<()> {
+        let text = self.diagnostics.descriptions_by_site.get(&self.member.settings().name)?;
+        self.send_to_sites(&DiagnosticMessage::Description(text.clone()))
+    }
+
+    fn send_to_sites(&self, message: &DiagnosticMessage) -> Option<()> {
         for (_, peer) in self.member.ledger()?.configuration().0.members() {
-            if peer.role == Role::Site && self.connected_peers.contains(&peer.name) {
-                self.send_diagnostic(&peer.name, &DiagnosticMessage::Headroom(report));
+            if peer.role == Role::Site && self.diagnostics.connected_sites.contains(&peer.name) {
+                self.send_diagnostic(&peer.name, message);
             }
         }
         Some(())
@@ -169,7 +216,9 @@ impl MemberTask {
         let (tenant, to) = (&self.identity.tenant, Name::new(to.as_str()).ok()?);
         let frame = encode_frame(Channel::Diagnostics, message).ok()?.into();
         match message {
-            DiagnosticMessage::Headroom(_) => self.link.send_frame(tenant, &to, frame).ok(),
+            DiagnosticMessage::Headroom(_) | DiagnosticMessage::Description(_) => {
+                self.link.send_frame(tenant, &to, frame).ok()
+            }
             _ => self.link.send_datagram(tenant, &to, frame).ok(),
         }
     }

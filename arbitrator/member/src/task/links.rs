@@ -52,6 +52,10 @@ impl MemberTask {
             LinkEvent::Up { peer, rtt, alpn, .. } => {
                 let Some(name) = peer_member_name(&peer) else { return };
                 self.connected_peers.insert(name.clone());
+                if peer.role == tierce_link::Role::Site {
+                    self.diagnostics.connected_sites.insert(name.clone());
+                    self.broadcast_description();
+                }
                 self.reachable_peers.insert(name.clone());
                 let version = String::from_utf8_lossy(&alpn);
                 tracing::info!(
@@ -69,6 +73,8 @@ impl MemberTask {
                 let Some(name) = peer_member_name(&peer) else { return };
                 self.connected_peers.remove(&name);
                 self.diagnostics.headroom_by_site.remove(&name);
+                self.diagnostics.descriptions_by_site.remove(&name);
+                self.diagnostics.connected_sites.remove(&name);
                 self.reachable_peers.remove(&name);
                 self.peer_connectivity.remove(&name);
                 self.broadcast_connected_peers();

@@ -140,7 +140,7 @@ pub(super) fn run(ctx: &CliContext, socket: &Path, args: &AddArgs) -> Result<Exi
                 let message = format!("{ticket} has no [ticket.data] in agent.toml");
                 return Err(usage_failure(
                     &message,
-                    remedy!("add it on all nodes, then: {}", Tierce::ConfigReload),
+                    remedy!("add it on one node, then: {}", Tierce::ConfigReload),
                 ));
             }
             reject_machine_address(primary.address, config.as_ref())?;

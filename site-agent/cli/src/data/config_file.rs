@@ -27,7 +27,12 @@ impl ConfigEdit {
         let new_text = set_data_keys(&old_text, procedure.ticket, keys).ok_or_else(|| {
             procedure.retryable_failure("agent.toml must list its tickets as [[ticket]] tables")
         })?;
-        Config::parse(&new_text, &path).map_err(|e| procedure.retryable_failure(e))?;
+        let config = Config::parse(&new_text, &path).map_err(|e| procedure.retryable_failure(e))?;
+        let new_text = if config.local_site_nodes().len() > 1 {
+            keep_data_table_local(&new_text, procedure.ticket).unwrap_or(new_text)
+        } else {
+            new_text
+        };
         Ok(Self { path, old_text, new_text })
     }
 
@@ -69,9 +74,33 @@ fn set_data_keys(text: &str, name: &str, keys: &[(&str, Value)]) -> Option<Strin
     Some(document.to_string())
 }
 
+/// Adds the ticket's `[ticket.data]` to `local-keys`. The other nodes would otherwise get the table
+/// at once, and take over servers that nobody has prepared yet.
+fn keep_data_table_local(text: &str, name: &str) -> Option<String> {
+    let mut document: DocumentMut = text.parse().ok()?;
+    let cluster = document.entry("cluster").or_insert_with(toml_edit::table).as_table_like_mut()?;
+    let keys = cluster.entry("local-keys").or_insert(value(toml_edit::Array::new()));
+    let (keys, entry) = (keys.as_array_mut()?, format!("ticket.{name}.data"));
+    if keys.iter().all(|key| key.as_str() != Some(&entry)) {
+        keys.push(entry);
+    }
+    Some(document.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_table_stays_on_the_node_that_was_set_up() {
+        let set_up = |text: &str, port: &str| {
+            let text = set_data_keys(text, "db", &[("port", port.into())]).unwrap();
+            keep_data_table_local(&text, "db").unwrap()
+        };
+        let digest = |text: &str| tierce_config::site_file_digest(text).unwrap();
+        let first = set_up("a = 1\n", "1");
+        assert_eq!(digest(&first), digest(&set_up(&first, "2")));
+    }
 
     #[test]
     fn edit_reaches_only_the_named_ticket_and_keeps_comments() {

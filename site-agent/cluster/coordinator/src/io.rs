@@ -149,6 +149,11 @@ pub enum Input {
     /// The other members of the ticket ledger have confirmed that nothing is missing from this
     /// site's journal.
     JournalConfirmedComplete,
+    /// The response says only that the ring has delivered the change, which may have had no effect.
+    ChangeSiteFile {
+        request_id: u64,
+        change: crate::site_file::SiteFileChange,
+    },
     /// Deletes the site's journal, which is obsolete once the site is no longer a voter of the
     /// ledger. Refused while an agent is active.
     DiscardJournal {

@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_JOURNAL_WRITE_BYTES;
+use crate::site_file::SiteFileState;
 
 /// One entry of the journal. The nodes only store it; the agent interprets `kind` and `payload`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +86,7 @@ pub(crate) struct ReplicatedAgentState {
     /// The node whose agent acts for the site.
     pub(crate) active_node: Option<String>,
     pub(crate) journal: Journal,
+    pub(crate) site_file: SiteFileState,
     /// The received part of a write that spans several messages.
     partial_write: Vec<u8>,
 }

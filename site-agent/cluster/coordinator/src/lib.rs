@@ -48,6 +48,7 @@ mod message;
 mod node;
 mod node_list;
 mod replica;
+pub mod site_file;
 
 pub use compare::{Consequence, StopCause, predict_consequences};
 pub use fencing_policy::{WithheldFencing, WithholdReason};

@@ -40,3 +40,5 @@ pub const LEASE_WAIT_TIMEOUT: std::time::Duration = std::time::Duration::from_se
 /// intervene. The margin is for delivering the revocation, planning, and dispatching the stops on a
 /// busy machine.
 pub const REVOKE_LEAD_TIME: std::time::Duration = std::time::Duration::from_millis(200);
+/// The nodes share no larger `agent.toml`, because it travels in one ring message.
+pub const MAX_SITE_FILE_BYTES: usize = MAX_CHUNK_BYTES;

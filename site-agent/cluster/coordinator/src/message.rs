@@ -7,6 +7,7 @@ use tierce_scheduler::{Operation, RemainingResource};
 use crate::fencing_policy::WithheldFencing;
 use crate::lease::RemainingLease;
 use crate::node_list::NodeList;
+use crate::site_file::SiteFileChange;
 
 /// Every message is broadcast. Those with a `to` field name the node that must act.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +111,7 @@ pub(crate) enum Message {
     ReconcileNodes(NodeList),
     /// Replaces the list of planned fencings that the coordinator withholds.
     WithheldFencings(Vec<WithheldFencing>),
+    SiteFile(SiteFileChange),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -279,6 +279,9 @@ impl Node {
                     self.submit_to_ring(&Message::JournalComplete { open_count }, Guarantee::Safe);
                 }
             }
+            Input::ChangeSiteFile { request_id, change } => {
+                self.submit_site_file_change(request_id, change);
+            }
             Input::DiscardJournal { request_id } => self.submit_journal_discard(request_id),
             Input::NodeListChanged(node_list, votes) => {
                 (self.fencing_policy.node_list, self.fencing_policy.vote_rules) =

@@ -215,6 +215,11 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         }),
         ReloadSettings(call) => reload_settings(handle, call),
         ReloadRingKeys(_) => reload_ring_keys(handle),
+        GetSiteFileStatus(_) => query_node(handle, NodeCommand::GetSiteFileStatus),
+        GetSiteFile(_) => query_node(handle, NodeCommand::GetSiteFile),
+        ChangeSiteFile(call) => {
+            submit_change(handle, |ack| NodeCommand::ChangeSiteFile(call.0, ack))
+        },
         ForgetJournal(_) => submit_change(handle, NodeCommand::DiscardJournal),
     }
 }

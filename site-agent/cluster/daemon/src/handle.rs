@@ -15,6 +15,7 @@ use crate::error::{NodeError, NodeRuntimeError};
 use crate::limits::MAX_PENDING_JOURNAL_WRITES;
 use crate::request::{NodeState, TicketUse};
 use crate::settings::NodeSettings;
+use crate::site_file::{SiteFile, SiteFileChange, SiteFileStatus};
 use crate::view::{FenceTestResult, FencingCounts, FencingView, MembershipView};
 
 /// The channel on which the node's task reports whether a requested change succeeded.
@@ -78,6 +79,9 @@ pub enum NodeCommand {
     /// An operator has verified that a machine is off. Acknowledged once the site has recorded
     /// that.
     ConfirmNodeDown(NodeOffConfirmation, AckSender),
+    GetSiteFileStatus(oneshot::Sender<Option<SiteFileStatus>>),
+    GetSiteFile(oneshot::Sender<Option<SiteFile>>),
+    ChangeSiteFile(SiteFileChange, AckSender),
     DiscardJournal(AckSender),
     /// Applies a changed node list or new keys.
     ReloadSettings(Box<NodeSettings>, oneshot::Sender<Result<(), NodeRuntimeError>>),

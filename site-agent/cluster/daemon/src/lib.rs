@@ -48,6 +48,7 @@ pub mod repairs;
 pub mod request;
 mod request_record;
 pub mod settings;
+pub mod site_file;
 pub mod store;
 pub mod trail;
 pub mod view;

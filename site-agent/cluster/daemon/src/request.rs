@@ -11,6 +11,7 @@ use tierce_scheduler::history::StatusChange;
 use crate::error::NodeError;
 use crate::limits::MAX_AGENT_FRAME_BYTES;
 use crate::observation::SiteObservation;
+use crate::site_file::{SiteFile, SiteFileChange, SiteFileStatus};
 use crate::view::{FenceTestResult, FencingView, MembershipView, NodeRole};
 
 tierce_rpc::protocol! {
@@ -39,6 +40,9 @@ tierce_rpc::protocol! {
     ReopenTicket => (),
     ReloadSettings => (),
     ReloadRingKeys => (),
+    GetSiteFileStatus => Option<SiteFileStatus>,
+    GetSiteFile => Option<SiteFile>,
+    ChangeSiteFile => (),
     ForgetJournal => (),
     AttachAgent => (),
 }
@@ -174,6 +178,19 @@ pub struct ReloadSettings(pub PathBuf);
 /// Reads the ring's key files again, and changes no setting.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReloadRingKeys;
+
+/// Asks which version of `agent.toml` the site has, and which nodes run with it. The response is
+/// `None` while the node joins a ring.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GetSiteFileStatus;
+
+/// Reads the site's `agent.toml`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GetSiteFile;
+
+/// The response comes when the ring has delivered the change, which may have had no effect.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ChangeSiteFile(pub SiteFileChange);
 
 /// Discards the journal of the site's agent.
 #[derive(Debug, Serialize, Deserialize)]

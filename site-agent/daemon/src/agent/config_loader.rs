@@ -13,10 +13,13 @@ use crate::backend::ReloadError;
 use crate::limits::{RELOAD_LOOKUP_TIMEOUT, RELOAD_READ_TIMEOUT};
 use crate::routes::PreloadedBackends;
 
-/// Reads the file and the key files of its routes.
-pub(super) async fn load_config(path: PathBuf) -> Result<(Config, PreloadedBackends), ReloadError> {
+/// Reads the file, unless `parsed` stands for it, and the key files of its routes.
+pub(super) async fn load_config(
+    path: PathBuf,
+    parsed: Option<Config>,
+) -> Result<(Config, PreloadedBackends), ReloadError> {
     let load = spawn_blocking(move || {
-        let config = Config::load(&path).map_err(Box::new)?;
+        let config = parsed.map_or_else(|| Config::load(&path), Ok).map_err(Box::new)?;
         let backends = PreloadedBackends::load(&config);
         Ok((config, backends))
     });

@@ -13,9 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tierce_api::control::Caller;
-use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
-use tierce_executor::protection::ProtectionAssessment;
 use tierce_link::Tenant;
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
@@ -34,6 +32,7 @@ use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
+use crate::reload::{find_protection_regression, note_reload};
 use crate::report::build_redactor;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::AgentContext;
@@ -128,21 +127,28 @@ impl Agent {
         });
     }
 
-    /// Reloads, and enters what has changed into the audit trail. `caller` is `None` for a signal.
+    /// Reloads, and enters what has changed into the audit trail. `site_file` is another node's
+    /// file, which then takes the place of the file on disk.
     pub(super) async fn reload_and_record(
         &mut self,
-        caller: Option<Caller>,
+        caller: Caller,
+        site_file: Option<Config>,
     ) -> Result<String, ReloadError> {
         let old = self.shared.config();
-        let result = self.reload_config().await;
-        crate::trail::record_reload(&self.shared, old, caller);
+        let record = crate::trail::reload_record(caller.clone(), site_file.as_ref());
+        let result = self.reload_config(caller, site_file).await;
+        crate::trail::record_reload(&self.shared, old, record);
         result
     }
 
     /// Applies the configuration file and returns a summary for the operator.
-    async fn reload_config(&mut self) -> Result<String, ReloadError> {
+    async fn reload_config(
+        &mut self,
+        caller: Caller,
+        site_file: Option<Config>,
+    ) -> Result<String, ReloadError> {
         let (new, route_backends) =
-            self.renew_while(load_config(self.shared.config_path.clone())).await?;
+            self.renew_while(load_config(self.shared.config_path.clone(), site_file)).await?;
         let old = self.shared.config();
         let mut refused = old.non_reloadable_changes(&new);
         // After an earlier reload, the old file no longer tells which socket is bound.
@@ -179,8 +185,10 @@ impl Agent {
             }
         }
         self.reject_unsafe_freeze_changes(&new, &runs).await?;
-        let regression =
-            |t: &TicketConfig| find_protection_regression(&old, &new, t, runs.get(&t.name));
+        let regression = |t: &TicketConfig| {
+            let run = runs.get(&t.name).map(|run| (&run.protection_assessment, run.is_active()));
+            find_protection_regression(&old, &new, t, run)
+        };
         if let Some(finding) = new.tickets.iter().find_map(regression) {
             return Err(ReloadError::Unprotected(finding));
         }
@@ -249,6 +257,7 @@ impl Agent {
         })
         .await;
         self.redactor = Arc::new(build_redactor(&new));
+        note_reload(&new, caller);
         self.shared.set_config(new);
         crate::alerts::configure_hooks(&self.shared);
         self.load_fence_devices();
@@ -310,35 +319,6 @@ fn tickets_with_old_settings(runs: &BTreeMap<String, LocalTicketStatus>) -> Vec<
     let may_be_open = |run: &LocalTicketStatus| run.is_active() || run.phase == RunPhase::Failed;
     let pending = runs.iter().filter(|(_, run)| run.has_pending_settings && may_be_open(run));
     pending.map(|(name, _)| name.clone()).collect()
-}
-
-/// Returns a finding if reloading from `old` to `new` would newly leave resources of `ticket`
-/// unprotected, that is, able to keep running after the lease has ended (C5).
-fn find_protection_regression(
-    old: &Config,
-    new: &Config,
-    ticket: &TicketConfig,
-    run: Option<&LocalTicketStatus>,
-) -> Option<Finding> {
-    let mut planned = new.assess_protection(ticket);
-    let Some((run, before)) = run.and_then(|run| Some((run, old.ticket(&ticket.name)?))) else {
-        return planned.newly_unprotected_finding(&ProtectionAssessment::default());
-    };
-    let (current, timing) = (&run.protection_assessment, new.timing());
-    // A reload writes a policy to the ledger only if it changed in agent.toml. Otherwise the
-    // ledger's policy stays in force, so assess with that one.
-    if before.to_ledger_policy(&timing) == ticket.to_ledger_policy(&timing) {
-        (planned.policy.mode, planned.policy.regrant) =
-            (current.policy.mode, current.policy.regrant);
-    }
-    let in_file = planned.newly_unprotected_finding(current);
-    // Also assess the new policy against the current resources, if they stay in effect. Running
-    // resources keep their settings until their next start, and a cluster's resources are not
-    // defined in agent.toml.
-    let keeps_inventory =
-        run.is_active() || (before.resources == ticket.resources && !before.has_freeze_policy());
-    planned.inventory.clone_from(&current.inventory);
-    in_file.or_else(|| planned.newly_unprotected_finding(current).filter(|_| keeps_inventory))
 }
 
 /// Compares agent.toml with the ledger. Only the site whose name sorts first writes the

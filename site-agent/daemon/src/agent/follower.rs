@@ -48,9 +48,14 @@ pub(super) async fn run(
     stop_command: Option<Vec<String>>,
     signals: &mut SignalListener,
 ) -> Result<ExitAction, StartError> {
-    let standby =
-        StandbyServices::start(backend.clone(), &config, "crm_mon -1".to_owned(), path.clone())
-            .await?;
+    let fixed_config = crate::shared::SharedConfig::new(config.clone());
+    let standby = StandbyServices::start(
+        backend.clone(),
+        &fixed_config,
+        "crm_mon -1".to_owned(),
+        path.clone(),
+    )
+    .await?;
     let (request_tx, request_rx) = watch::channel(LeaseRequest::default());
     let (response_tx, mut response_rx) = mpsc::channel(1);
     let poller = tokio::spawn(poll_active_agent(config.clone(), request_rx, response_tx));
@@ -79,7 +84,7 @@ pub(super) async fn run(
             action = signals.recv() => match action {
                 SignalAction::Terminate => break ExitAction::Exit(ExitCode::SUCCESS),
                 SignalAction::Restart(exit_action) => break exit_action,
-                SignalAction::Reload => {
+                SignalAction::Reload | SignalAction::ApplySiteFile(_) => {
                     tracing::warn!("reload ignored: restart the agent on a follower node instead");
                     continue;
                 }

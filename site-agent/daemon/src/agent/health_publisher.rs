@@ -50,6 +50,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     let mut redactor = cached_redactor(&config);
     let mut reader = samba::DigestReader::default();
     let mut outages = OutageMonitor::default();
+    let mut comparer = crate::comparison::SiteComparer::default();
     // The log index and the reports at which the ledger was last found up to date. The comparison
     // is skipped until one of them changes.
     let mut last_synced: Option<(LogIndex, HealthReports)> = None;
@@ -73,6 +74,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         }
         shared.state().cluster_object_names.clone_from(&context.local.runner.cluster_object_names);
         let samba = reader.poll_reports(&context.local.runner.samba_servers, &config.data).await;
+        comparer.poll(&shared, &config, &context.local.runner.cluster_resources).await;
         let mut outage_redactor = None;
         let redact = |text: &str| {
             let redactor =

@@ -11,6 +11,7 @@
 //! - `ledger_events`: reacts to applied ledger entries.
 //! - `config_sync`: reloads the configuration and writes its tickets to the ledger.
 //! - `standby`, `uplink`, `report_listener` and `follower`: a multi-node site.
+//! - `site_file`: keeps agent.toml the same on all nodes of the site.
 //! - `site_fencing`: powers off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
@@ -43,6 +44,7 @@ mod report_listener;
 mod runner_bridge;
 mod shutdown;
 mod site_fencing;
+mod site_file;
 mod standby;
 mod start_failure;
 mod startup;
@@ -83,6 +85,7 @@ use crate::limits::{
 use crate::report::build_redactor;
 use crate::runner::RunnerEvent;
 use crate::shared::{AgentContext, MainLoopRequest, SharedConfig};
+use crate::trail::signal_caller;
 pub(crate) use startup::{StartError, lock_data_dir};
 
 /// The wait before an input is retried after the member's queue was full.
@@ -173,6 +176,8 @@ struct SignalListener {
     sigint: Signal,
     sighup: Signal,
     accepted_restart: tokio::sync::watch::Receiver<Option<RestartMode>>,
+    /// Has a sender only on the nodes of a site.
+    site_files: mpsc::Receiver<Box<site_file::ApplyRequest>>,
 }
 
 /// How long a signal may take to get from tokio's signal handler to `SignalListener::recv`.
@@ -181,6 +186,7 @@ const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
 enum SignalAction {
     Terminate,
     Reload,
+    ApplySiteFile(Box<site_file::ApplyRequest>),
     Restart(ExitAction),
 }
 
@@ -191,6 +197,7 @@ impl SignalListener {
             sigint: signal(SignalKind::interrupt())?,
             sighup: signal(SignalKind::hangup())?,
             accepted_restart: crate::control::restart::subscribe(),
+            site_files: mpsc::channel(1).1,
         })
     }
 
@@ -199,6 +206,7 @@ impl SignalListener {
             _ = self.sigterm.recv() => SignalAction::Terminate,
             _ = self.sigint.recv() => SignalAction::Terminate,
             _ = self.sighup.recv() => SignalAction::Reload,
+            Some(request) = self.site_files.recv() => SignalAction::ApplySiteFile(request),
             _ = self.accepted_restart.changed() => match *self.accepted_restart.borrow() {
                 Some(RestartMode::Exit) => SignalAction::Restart(ExitAction::ExitForRestart),
                 _ => SignalAction::Restart(ExitAction::Restart),
@@ -259,6 +267,10 @@ async fn run_in_role(
     let activation = match backend.agent_role() {
         AgentRole::Elected(socket) => {
             copies::node::start_copy_host(&active_config, socket)?;
+            let shares_file = !config.local_site_nodes().is_empty();
+            if shares_file {
+                signals.site_files = site_file::spawn(&active_config, &path, socket);
+            }
             match standby::stand_by_until_activated(
                 &backend,
                 &active_config,
@@ -268,6 +280,8 @@ async fn run_in_role(
             )
             .await?
             {
+                // The file on disk may hold an edit that no reload has checked.
+                ControlFlow::Continue(activation) if shares_file => Some(activation),
                 ControlFlow::Continue(activation) => {
                     active_config.set(startup::reload_or_keep_config(
                         Config::clone(&active_config.get()),
@@ -378,11 +392,20 @@ impl Agent {
                     }
                     SignalAction::Terminate => self.start_graceful_shutdown(),
                     SignalAction::Restart(action) => return ShutdownKind::Restart(action),
-                    SignalAction::Reload => match self.reload_and_record(None).await {
-                        Ok(text) => tracing::info!("{text}"),
-                        Err(reason) => self.shared.raise_alarm(format!("the reload was refused: \
-                             {reason}")),
-                    },
+                    SignalAction::Reload => {
+                        match self.reload_and_record(signal_caller(), None).await {
+                            Ok(text) => tracing::info!("{text}"),
+                            Err(reason) => {
+                                let text = format!("the reload was refused: {reason}");
+                                self.shared.raise_alarm(text);
+                            }
+                        }
+                    }
+                    SignalAction::ApplySiteFile(request) => {
+                        let site_file::ApplyRequest { config, author, reply } = *request;
+                        let result = self.reload_and_record(author, Some(config)).await;
+                        let _ = reply.send(result.map(drop));
+                    }
                 },
                 shutdown = wait_for_deactivation(&mut self.active_role) => return shutdown,
                 event = self.member_events.recv() => match event {
@@ -399,7 +422,8 @@ impl Agent {
                 },
                 Some(request) = self.loop_requests.recv() => match request {
                     MainLoopRequest::ReloadConfig(caller, reply) => {
-                        let _ = reply.send(self.reload_and_record(caller).await);
+                        let caller = caller.unwrap_or_default();
+                        let _ = reply.send(self.reload_and_record(caller, None).await);
                     }
                     MainLoopRequest::Shutdown { release_tickets: release, reply } => {
                         let _ = reply.send(());

@@ -28,14 +28,15 @@ use tokio::time::{Instant, sleep};
 use super::report_listener::StandbyListener;
 use super::startup::{StartError, bind_metrics, notify_systemd, notify_systemd_watchdog};
 use super::uplink::{CUT_OFF_REASON, UplinkMonitor};
-use super::{ExitAction, SignalAction, SignalListener};
+use super::{ExitAction, SignalAction, SignalListener, site_file};
 use crate::backend::SiteBackend;
 use crate::control::{self, relay};
 use crate::limits::{
     INTRA_SITE_RECONNECT_DELAY, MAX_PENDING_JOURNAL_WRITES, RENEWAL_WAIT_BEFORE_RESIGNING,
 };
-use crate::metrics;
+use crate::reload::reload_standby_config;
 use crate::shared::SharedConfig;
+use crate::{metrics, trail};
 
 /// The site's journal and the node connection, which an agent receives when it becomes active.
 pub(super) struct Activation {
@@ -56,37 +57,52 @@ pub(super) async fn stand_by_until_activated(
     socket: &Path,
     signals: &mut SignalListener,
 ) -> Result<ControlFlow<ExitAction, Activation>, StartError> {
-    let start_services = async |config: &Config| {
-        StandbyServices::start(backend.clone(), config, Tierce::Nodes.to_string(), path.to_owned())
-            .await
-    };
-    let config = active_config.get();
-    let mut standby = start_services(&config).await?;
+    let (config, inspect) = (active_config.get(), Tierce::Nodes.to_string());
+    let mut standby =
+        StandbyServices::start(backend.clone(), active_config, inspect, path.to_owned()).await?;
     let uplink =
         UplinkMonitor::spawn(&config, socket).map_err(StartError::io("cannot start a thread"))?;
     // This future survives a reload, so that an activation in flight is not lost.
-    let mut pending_activation = std::pin::pin!(wait_for_activation(socket, uplink));
+    let mut pending_activation = std::pin::pin!(async {
+        let activation = wait_for_activation(socket, uplink).await;
+        site_file::catch_up(active_config, socket).await;
+        activation
+    });
     let activation = loop {
         let action = tokio::select! {
             activation = &mut pending_activation => break ControlFlow::Continue(activation),
             action = signals.recv() => action,
         };
-        match action {
+        let old = active_config.get();
+        let (new, caller, reply) = match action {
             SignalAction::Terminate => {
                 break ControlFlow::Break(ExitAction::Exit(ExitCode::SUCCESS));
             }
             SignalAction::Restart(exit_action) => break ControlFlow::Break(exit_action),
-            SignalAction::Reload => {}
-        }
-        let config = active_config.get();
-        match relay::reload_standby_config(&**backend, &config, path).await {
-            Ok(new) if new == *config => {}
-            Ok(new) => {
-                active_config.set(new);
-                standby.stop().await;
-                standby = start_services(&active_config.get()).await?;
+            SignalAction::Reload => (Config::load(path), trail::signal_caller(), None),
+            SignalAction::ApplySiteFile(request) => {
+                let record = trail::reload_record(request.author.clone(), Some(&request.config));
+                (Ok(request.config), request.author, Some((request.reply, record)))
             }
-            Err(reason) => tracing::error!("reload failed: {reason}"),
+        };
+        let result = match new {
+            Ok(new) => reload_standby_config(&**backend, &old, new, caller).await,
+            Err(error) => Err(Box::new(error).into()),
+        };
+        // The text may differ although the settings do not.
+        let result = result.map(|new| active_config.set(new));
+        let new = active_config.get();
+        if new != old {
+            // The control socket stays open, because a client's next request may follow at once.
+            drop(standby.report_listener);
+            standby.report_listener =
+                StandbyListener::spawn(&new).map_err(StartError::io("cannot start a thread"))?;
+        }
+        if let Some((reply, record)) = reply {
+            trail::record_standby_reload(record, old, new);
+            let _ = reply.send(result);
+        } else if let Err(reason) = result {
+            tracing::error!("reload failed: {reason}");
         }
     };
     standby.stop().await;
@@ -114,10 +130,11 @@ impl StandbyServices {
     /// `inspect_command` shows an operator which node is active.
     pub(super) async fn start(
         backend: Arc<dyn SiteBackend>,
-        config: &Config,
+        active_config: &SharedConfig,
         inspect_command: String,
         config_path: PathBuf,
     ) -> Result<Self, StartError> {
+        let config = &*active_config.get();
         let path = config.control_socket();
         let bound = control::bind(&path);
         let bound = bound.map_err(StartError::io(format!("binding {}", path.display())))?;
@@ -127,7 +144,8 @@ impl StandbyServices {
             site = config.site,
             "agent is on standby until this node is chosen to represent the site"
         );
-        let relay = relay::serve(bound, backend, config.clone(), inspect_command, config_path);
+        let relay =
+            relay::serve(bound, backend, active_config.clone(), inspect_command, config_path);
         let (promise_tx, promise_rx) = watch::channel(config.timing().promise);
         let mut tasks = vec![tokio::spawn(relay), tokio::spawn(feed_systemd_watchdog(promise_rx))];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());

@@ -316,6 +316,9 @@ pub(super) async fn start_agent(
     tokio::spawn(crate::heap::trim_after_growth());
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
     tokio::spawn(crate::path_mtu::monitor_path_mtus(shared.clone()));
+    if let crate::backend::AgentRole::Elected(node) = backend.agent_role() {
+        tokio::spawn(super::site_file::monitor_node_files(shared.clone(), node.to_owned()));
+    }
     let weak_shared = Arc::downgrade(&shared);
     shared.host.link().serve_reports(Arc::new(move |_| {
         weak_shared

@@ -1,12 +1,10 @@
 //! The control socket of a standby agent, which forwards requests to the active agent.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use nix::sys::signal::{Signal, raise};
-use tierce_api::control::{
-    Caller, ChangeRecord, CommandSuccess, ControlOp, MAX_LINE_BYTES, Reply, Request,
-};
+use tierce_api::control::{Caller, CommandSuccess, ControlOp, MAX_LINE_BYTES, Reply, Request};
 use tierce_config::Config;
 use tierce_link::relay::{RelayConnection, RelayError};
 use tierce_remedy::{Remedy, Tierce, remedy};
@@ -17,17 +15,17 @@ use tokio::time::{Instant, sleep, timeout};
 use super::handlers::data::rejoin_local_copy;
 use super::receive_request;
 use super::response::{self, error_view, exit_code};
-use crate::authority::withdraw_stale_invitations;
-use crate::backend::{AgentRole, ReloadError, SiteBackend};
-use crate::background_write::write_in_background;
+use crate::backend::{AgentRole, SiteBackend};
 use crate::limits::{
     INTRA_SITE_RECONNECT_DELAY, LAST_ACTIVE_NODE_CONNECT_TIMEOUT, RELAY_CONNECT_TIMEOUT,
 };
+use crate::reload::reload_standby_config;
+use crate::shared::SharedConfig;
 use crate::trail;
 
 struct RelayServer {
     backend: Arc<dyn SiteBackend>,
-    config: Config,
+    config: SharedConfig,
     /// The command that shows the site's nodes.
     inspect_command: String,
     config_path: PathBuf,
@@ -38,7 +36,7 @@ struct RelayServer {
 pub(crate) async fn serve(
     server: Server,
     backend: Arc<dyn SiteBackend>,
-    config: Config,
+    config: SharedConfig,
     inspect_command: String,
     config_path: PathBuf,
 ) {
@@ -52,24 +50,6 @@ pub(crate) async fn serve(
     server.serve(|connection| handle_connection(connection, site.clone())).await;
 }
 
-/// Validates the configuration at `path` and applies it to the backend. The caller must then use
-/// the returned configuration.
-pub(crate) async fn reload_standby_config(
-    backend: &dyn SiteBackend,
-    old: &Config,
-    path: &Path,
-) -> Result<Config, ReloadError> {
-    let new = Config::load(path).map_err(Box::new)?;
-    let refused = old.non_reloadable_changes(&new);
-    if !refused.is_empty() {
-        return Err(ReloadError::UnsupportedChanges(refused));
-    }
-    backend.reload_config(old, &new, &[]).await?;
-    let saved = new.clone();
-    write_in_background(move || withdraw_stale_invitations(&saved)).await;
-    Ok(new)
-}
-
 async fn handle_connection(
     mut connection: Connection,
     site: Arc<RelayServer>,
@@ -80,12 +60,12 @@ async fn handle_connection(
     // The active agent records the requests that it gets. These two stay on this node.
     if let (Some(mut record), ControlOp::Restart { .. }, _)
     | (Some(mut record), ControlOp::Rejoin { .. }, AgentRole::Elected(_)) =
-        (record.clone(), &request, site.backend.agent_role())
+        (record, &request, site.backend.agent_role())
     {
         record.action.insert_str(0, "request ");
-        trail::store_for_delivery(&site.config, record).await;
+        trail::store_for_delivery(&site.config.get(), record).await;
     }
-    let (backend, config) = (&*site.backend, &site.config);
+    let (backend, config) = (&*site.backend, &*site.config.get());
     let config_path = &site.config_path;
     match (&request, backend.agent_role()) {
         (ControlOp::Restart { mode }, _) => {
@@ -94,7 +74,7 @@ async fn handle_connection(
             connection.send(response::into_reply(result.map(Reply::Done))).await
         }
         (ControlOp::Reload, AgentRole::Elected(_)) => {
-            connection.send(site.reload_config(config_path, record.unwrap_or_default()).await).await
+            connection.send(site.reload_config(caller.unwrap_or_default()).await).await
         }
         // A rejoin is not forwarded, because each node manages its own copy.
         (ControlOp::Rejoin { name, how: method }, AgentRole::Elected(_)) => {
@@ -116,9 +96,14 @@ async fn handle_connection(
 
 impl RelayServer {
     /// Reloads the node, then raises SIGHUP so that the rest of this agent reloads too.
-    async fn reload_config(&self, config_path: &Path, record: ChangeRecord) -> Reply {
+    async fn reload_config(&self, caller: Caller) -> Reply {
         let started_at = Instant::now();
-        let new = match reload_standby_config(&*self.backend, &self.config, config_path).await {
+        let (old, record) = (self.config.get(), trail::reload_record(caller.clone(), None));
+        let reloaded = match Config::load(&self.config_path) {
+            Ok(new) => reload_standby_config(&*self.backend, &old, new, caller).await,
+            Err(error) => Err(Box::new(error).into()),
+        };
+        let new = match reloaded {
             Ok(new) => Arc::new(new),
             Err(reason) => {
                 let (effect, next) =
@@ -132,15 +117,9 @@ impl RelayServer {
                 ));
             }
         };
-        let described = trail::describe_reload(record, Arc::new(self.config.clone()), new.clone());
-        tokio::spawn(async move {
-            if let Some(record) = described.await {
-                trail::store_for_delivery(&new, record).await;
-            }
-        });
+        trail::record_standby_reload(record, old, new);
         let _ = raise(Signal::SIGHUP);
-        let text = "this node has read its file again; its agent stands by, so tickets change only \
-                    when you reload the node that acts";
+        let text = "the configuration was reloaded";
         let took_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         Reply::Done(CommandSuccess { text: text.to_owned(), term: None, index: None, took_ms })
     }
@@ -151,7 +130,7 @@ impl RelayServer {
         &self,
         addresses: &[String],
     ) -> Result<RelayConnection, RelayError> {
-        let (pki, last) = (self.config.pki_dir(), self.last_active_address.borrow().clone());
+        let (pki, last) = (self.config.get().pki_dir(), self.last_active_address.borrow().clone());
         if let Some(last) = last
             && let Ok(Ok(relay)) =
                 timeout(LAST_ACTIVE_NODE_CONNECT_TIMEOUT, RelayConnection::connect(&pki, &[last]))
@@ -172,7 +151,8 @@ impl RelayServer {
         caller: Option<Caller>,
         client: &mut Connection,
     ) -> Option<Reply> {
-        let site = &self.config.site;
+        let config = self.config.get();
+        let site = &config.site;
         let refuse = |message: String, effect: &str, next: Remedy| {
             Some(Reply::Error(error_view(
                 exit_code::UNAVAILABLE,
@@ -199,11 +179,10 @@ impl RelayServer {
                 | ControlOp::MeasureLinks { .. }
         );
         let request = &Request { forwarded_for: caller, ..request.clone().into() };
-        let local_member = self.config.members.iter().filter(|member| member.name == *site);
+        let local_member = config.members.iter().filter(|member| member.name == *site);
         let addresses: Vec<String> =
             local_member.flat_map(|member| member.addresses.clone()).collect();
-        let deadline =
-            Instant::now() + RELAY_CONNECT_TIMEOUT.max(self.config.max_node_failover_time());
+        let deadline = Instant::now() + RELAY_CONNECT_TIMEOUT.max(config.max_node_failover_time());
         loop {
             let reason =
                 match client.run_until_closed(self.connect_to_active_agent(&addresses)).await? {

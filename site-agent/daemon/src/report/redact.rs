@@ -29,6 +29,7 @@ const NAME_VALUED_CONFIG_KEYS: &[&str] = &[
     "zone",
 ];
 const NON_SECRET_CONFIG_KEYS: &[&str] = &[
+    "accept-differences",
     "address",
     "addresses",
     "area",
@@ -46,6 +47,7 @@ const NON_SECRET_CONFIG_KEYS: &[&str] = &[
     "keys",
     "last-resort",
     "listen",
+    "local-keys",
     "loss-policy",
     "manager",
     "max-loss",
@@ -337,16 +339,26 @@ fn learn_key_file_secrets(path: &Path, redactor: &mut Redactor) {
     }
 }
 
-fn redact_parameter(name: &str, value: &str, redactor: &mut Redactor) -> String {
-    if let Some(removed) = redactor.redact_if_secret_key(name, value) {
-        return removed;
-    }
+/// Returns true if a resource's parameter may be shown as it is. A path or an address can hold a
+/// password only as part of a URL or of a list of options.
+pub(crate) fn is_harmless_parameter(name: &str, value: &str) -> bool {
+    is_known_parameter(name, value) && !value.contains(['@', '=', '?'])
+}
+
+fn is_known_parameter(name: &str, value: &str) -> bool {
     // Account and port fields are kept only if they look harmless, because people append the
     // password to the account name or enter it in the wrong field.
     let is_account_field = ["ipport", "login", "port", "user", "username"].contains(&name);
     let looks_harmless = value.bytes().all(|b| b.is_ascii_lowercase() || b"_-".contains(&b))
         || value.len() <= 5 && value.bytes().all(|b| b.is_ascii_digit());
-    if NON_SECRET_PARAMETERS.contains(&name) && (!is_account_field || looks_harmless) {
+    NON_SECRET_PARAMETERS.contains(&name) && (!is_account_field || looks_harmless)
+}
+
+fn redact_parameter(name: &str, value: &str, redactor: &mut Redactor) -> String {
+    if let Some(removed) = redactor.redact_if_secret_key(name, value) {
+        return removed;
+    }
+    if is_known_parameter(name, value) {
         return redactor.redact_value_of_harmless_key(value);
     }
     redactor.redact_unknown_value(value)

@@ -208,6 +208,9 @@ pub struct RunnerView {
     pub tickets_without_dependents: Vec<String>,
     /// Keyed by ticket name.
     pub samba_servers: BTreeMap<String, crate::samba::SambaPaths>,
+    /// The resources of the site's CIB that depend on each ticket.
+    pub cluster_resources:
+        std::sync::Arc<tierce_cluster::observation::definitions::DefinitionsByTicket>,
     /// The tickets under which a resource runs that the cluster would not stop.
     pub tickets_with_unmanaged_resources: Vec<String>,
 }

@@ -363,6 +363,7 @@ impl RunnerTask {
                 .filter(|_| !self.backend.enforces_leases())
                 .map(str::to_owned),
             cluster_object_names: self.site_monitor.cluster_object_names().to_vec(),
+            cluster_resources: self.site_monitor.resource_definitions(),
             samba_servers: self.site_monitor.samba_servers().clone(),
             findings: all_findings,
             repair_counts: self.reconciler.repair_counts(),

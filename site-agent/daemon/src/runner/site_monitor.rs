@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_api::finding::Finding;
+use tierce_cluster::observation::definitions::DefinitionsByTicket;
 use tierce_cluster::observation::dns::DnsParameters;
 use tierce_cluster::observation::node_log_remedy;
 use tierce_cluster::observation::tickets::UnrecoverableReason;
@@ -166,6 +167,10 @@ impl SiteMonitor {
     pub(super) fn dns_resources(&self, ticket: &str) -> &[DnsParameters] {
         let resources = self.observation.dns_resources.get(ticket);
         resources.filter(|_| self.backend.agent_role() != AgentRole::Follower).map_or(&[], |r| r)
+    }
+
+    pub(super) fn resource_definitions(&self) -> std::sync::Arc<DefinitionsByTicket> {
+        self.observation.definitions.clone()
     }
 
     pub(super) fn samba_servers(&self) -> &BTreeMap<String, crate::samba::SambaPaths> {

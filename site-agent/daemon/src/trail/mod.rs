@@ -60,7 +60,7 @@ pub(crate) async fn store_for_delivery(config: &Config, record: ChangeRecord) {
 }
 
 /// Adds the differences between the files to the record. Returns `None` if there are none.
-pub(crate) async fn describe_reload(
+async fn describe_reload(
     mut record: ChangeRecord,
     old: Arc<Config>,
     new: Arc<Config>,
@@ -70,10 +70,31 @@ pub(crate) async fn describe_reload(
     Some(record)
 }
 
-/// Records a reload in the background. `caller` is `None` for a signal, whose sender is unknown.
-pub(crate) fn record_reload(shared: &Arc<AgentContext>, old: Arc<Config>, caller: Option<Caller>) {
-    let by_signal = || Caller { actor: anonymous_actor("SIGHUP"), note: String::new() };
-    let record = new_record(caller.unwrap_or_else(by_signal), "reload".to_owned());
+/// Records the reload of an agent on standby in the background.
+pub(crate) fn record_standby_reload(record: ChangeRecord, old: Arc<Config>, new: Arc<Config>) {
+    tokio::spawn(async move {
+        if let Some(record) = describe_reload(record, old, new.clone()).await {
+            store_for_delivery(&new, record).await;
+        }
+    });
+}
+
+/// Stands for the sender of a SIGHUP, who is unknown.
+pub(crate) fn signal_caller() -> Caller {
+    Caller { actor: anonymous_actor("SIGHUP"), note: String::new() }
+}
+
+/// `site_file` is set if this node only repeats a reload that `caller` has made on another.
+pub(crate) fn reload_record(caller: Caller, site_file: Option<&Config>) -> ChangeRecord {
+    let action = match site_file.and_then(|config| config.node.as_ref()) {
+        Some(node) => format!("reload, repeated on {node}"),
+        None => "reload".to_owned(),
+    };
+    new_record(caller, action)
+}
+
+/// Records a reload in the background.
+pub(crate) fn record_reload(shared: &Arc<AgentContext>, old: Arc<Config>, record: ChangeRecord) {
     let (shared, new) = (shared.clone(), shared.config());
     tokio::spawn(async move {
         if let Some(record) = describe_reload(record, old, new).await {

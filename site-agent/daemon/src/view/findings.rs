@@ -547,10 +547,9 @@ impl AgentSnapshot {
                     remedy!("check the link between {a} and {b}"),
                 ));
             }
-            findings.extend(health::find_config_mismatch(
-                &member,
-                self.member_state.local_name.as_str(),
-            ));
+            let mismatch =
+                health::find_config_mismatch(&member, self.member_state.local_name.as_str());
+            findings.extend(mismatch.map(|finding| self.with_differing_keys(finding, name)));
         }
         findings
     }
@@ -624,6 +623,7 @@ impl AgentSnapshot {
             local.certificate_days_remaining().filter(|_| !local.keys.is_local_key_listed);
         findings.extend(unlisted.and_then(health::check_certificate_expiry));
         findings.extend(local.fence_device_findings.iter().chain(&local.runner.findings).cloned());
+        findings.extend(self.node_file_finding());
         findings.extend(local.resolver_finding.clone());
         findings.extend(local.peers_with_small_mtu.first().map(|peer| {
             Finding::site_fault(

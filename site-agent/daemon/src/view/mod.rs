@@ -4,6 +4,7 @@
 
 mod certificates;
 mod copies;
+mod differences;
 pub(crate) mod findings;
 mod headroom;
 pub(crate) mod plan;
@@ -43,6 +44,8 @@ pub(crate) struct LocalAgentState {
     /// Set if this machine is a copy of the site's machine.
     pub(crate) local_clone_finding: Option<Finding>,
     pub(crate) peer_clone_findings: Vec<Finding>,
+    pub(crate) site_comparison: Arc<crate::shared::SiteComparison>,
+    pub(crate) nodes_with_other_file: Vec<String>,
     pub(crate) is_disk_full: bool,
     pub(crate) peers_with_small_mtu: Vec<MemberName>,
     pub(crate) alert_hooks: Vec<AlertHookView>,
@@ -154,6 +157,8 @@ impl AgentSnapshot {
             resolver_finding: resolver_finding(&config),
             local_clone_finding,
             peer_clone_findings,
+            site_comparison: state.site_comparison.clone(),
+            nodes_with_other_file: state.nodes_with_other_file.clone(),
             is_disk_full: state.is_disk_full,
             peers_with_small_mtu: state.peers_with_small_mtu.clone(),
             alert_hooks: shared.alert_hooks.hook_statuses(),

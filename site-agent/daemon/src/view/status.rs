@@ -32,6 +32,11 @@ impl AgentSnapshot {
         let verdict = overall_health(&findings);
         let (reason, remedy) = self.reason_and_remedy(&findings, known.len());
         findings.truncate(MAX_REPORTED_FINDINGS);
+        let differences = self.differences();
+        let mut warnings = self.headroom_warnings();
+        warnings.extend(self.future_certificate_warning());
+        warnings.extend(super::differences::difference_warnings(&differences));
+        let compared_sites = &self.local.site_comparison.sites;
         StatusView {
             api_version: API_VERSION.to_owned(),
             health: verdict,
@@ -39,11 +44,13 @@ impl AgentSnapshot {
             reason,
             remedy,
             findings,
-            warnings: self
-                .headroom_warnings()
-                .into_iter()
-                .chain(self.future_certificate_warning())
-                .collect(),
+            warnings,
+            differences,
+            compared_sites: if member_state.is_quorate() {
+                compared_sites.clone()
+            } else {
+                Vec::new()
+            },
             tenant: self.config.tenant.clone(),
             member: member_state.local_name.to_string(),
             role: Role::Site,

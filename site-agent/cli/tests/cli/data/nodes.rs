@@ -66,11 +66,15 @@ impl MultiNodeScenario {
                     .try_for_each(|n| scenario.run_store_script(*n, &["run", "select 1"]).map(drop))
             });
         }
-        for n in 0..ARBITRATOR_INDEX {
-            let file = scenario.0.machine_file_path(n, "agent.toml");
-            fs::write(&file, fs::read_to_string(&file).unwrap() + &table).unwrap();
+        let file = |n| scenario.0.machine_file_path(n, "agent.toml");
+        for n in [0, NODES_PER_SITE] {
+            fs::write(file(n), fs::read_to_string(file(n)).unwrap() + &table).unwrap();
             scenario.run_tierce_checked(n, "config reload");
         }
+        scenario.wait_until("all nodes have the table", || {
+            let has_table = |n| fs::read_to_string(file(n)).unwrap().contains("[ticket.data]");
+            (0..ARBITRATOR_INDEX).all(has_table).then_some(())
+        });
         scenario
     }
 

@@ -144,6 +144,13 @@ impl Node {
                 self.replica.set_missing_cluster_name(&name, ring);
                 self.pending_effects.push_back(Effect::PersistCib);
             }
+            Message::SiteFile(change) => {
+                self.replica.agent_state_mut().site_file.apply(change);
+                self.replica.update_stamp(ring);
+                if let Some(id) = local_tag.and_then(|tag| self.request_ids_by_tag.remove(&tag)) {
+                    self.respond(id, Ok(()));
+                }
+            }
             Message::WithheldFencings(withheld) => self.fencing_policy.withheld_fencings = withheld,
             Message::ReleaseFinished { ticket, result } => {
                 self.finish_ticket_release(

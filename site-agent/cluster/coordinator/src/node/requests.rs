@@ -15,6 +15,7 @@ use crate::compare::{
 };
 use crate::io::{ChangeError, ClockReading};
 use crate::message::Message;
+use crate::site_file::{SiteFileChange, SiteFileState};
 
 /// A request to replace the whole configuration, kept until its patch is delivered.
 #[derive(Debug)]
@@ -159,6 +160,19 @@ impl Node {
             return self.respond(request_id, Err(error));
         }
         let tag = self.submit_to_ring(&Message::DiscardJournal, Guarantee::Safe);
+        self.request_ids_by_tag.insert(tag, request_id);
+    }
+
+    /// Returns `None` while this node waits for a snapshot.
+    pub fn site_file(&self) -> Option<&SiteFileState> {
+        (!self.replica.is_awaiting_snapshot()).then(|| &self.replica.agent_state().site_file)
+    }
+
+    pub(super) fn submit_site_file_change(&mut self, request_id: u64, change: SiteFileChange) {
+        if self.replica.is_awaiting_snapshot() {
+            return self.respond(request_id, Err(ChangeError::Joining));
+        }
+        let tag = self.submit_to_ring(&Message::SiteFile(change), Guarantee::Agreed);
         self.request_ids_by_tag.insert(tag, request_id);
     }
 

@@ -1,5 +1,6 @@
 //! Derives the state of each ticket's service from a site's CIB, as input for the site's agent.
 
+pub mod definitions;
 pub mod dns;
 pub mod operations;
 pub mod primary;
@@ -7,6 +8,7 @@ pub mod samba;
 pub mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -50,6 +52,9 @@ pub struct SiteObservation {
     /// The `ocf:tierce:dns` resources of each ticket that has any.
     #[serde(default)]
     pub dns_resources: BTreeMap<String, Vec<dns::DnsParameters>>,
+    /// The resources that depend on each ticket.
+    #[serde(default)]
+    pub definitions: Arc<definitions::DefinitionsByTicket>,
     /// The nodes that are up and not on standby. Empty at a Pacemaker site.
     pub nodes_in_service: Vec<String>,
     /// The nodes that are up. Filled only at a Pacemaker site.
@@ -114,6 +119,7 @@ pub(crate) fn observe_site(
         primary_counts: primaries,
         samba_servers: samba,
         dns_resources: dns::dns_resources_by_ticket(&doc),
+        definitions: definitions::resource_definitions_by_ticket(&doc).into(),
         nodes_in_service: in_service,
         repairs: repairs::read_repair_events(&doc),
         inventories,

@@ -9,6 +9,7 @@ use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::agent::{self, AgentToNode};
 use crate::handle::{AckSender, NodeCommand};
 use crate::request::{NodeState, TicketUse};
+use crate::site_file::SiteFileStatus;
 use crate::view::FencingView;
 use crate::view::NodeRole;
 
@@ -126,6 +127,13 @@ impl NodeTask {
                 let _ = reply.send(FencingView::read_history(self.node.cib()));
             }
             NodeCommand::ConfirmNodeDown(message, reply) => self.confirm_node_down(message, reply),
+            NodeCommand::GetSiteFileStatus(reply) => drop(reply.send(self.site_file_status())),
+            NodeCommand::GetSiteFile(reply) => {
+                let _ = reply.send(self.node.site_file().and_then(|state| state.file.clone()));
+            }
+            NodeCommand::ChangeSiteFile(change, reply) => {
+                self.submit_request(reply, |id| Input::ChangeSiteFile { request_id: id, change });
+            }
             NodeCommand::DiscardJournal(reply) => {
                 let id = self.allocate_request_id(Some(reply));
                 self.cib_writer.requests_awaiting_disk.insert(id);
@@ -165,6 +173,17 @@ impl NodeTask {
         let request_id = self.allocate_request_id(Some(reply));
         self.cib_writer.requests_awaiting_disk.insert(request_id);
         self.node.step(read_clock(), Input::Push { request_id, cib: new, force });
+    }
+
+    fn site_file_status(&self) -> Option<SiteFileStatus> {
+        let state = self.ring_view.as_ref().and(self.node.site_file())?;
+        let NodeState { quorate, members, .. } = self.node_state();
+        let reports = members.iter().map(|node| (node.clone(), state.reports.get(node).cloned()));
+        Some(SiteFileStatus {
+            version: state.version(),
+            is_quorate: quorate,
+            reports: reports.collect(),
+        })
     }
 
     pub(super) fn node_state(&self) -> NodeState {

@@ -19,5 +19,6 @@ mod reload;
 mod repairs;
 mod sbd;
 mod service;
+mod site_file;
 mod sites;
 mod two_nodes;

@@ -5,6 +5,7 @@
 //! the next agent adopts the node. If the node dies, the agent restarts it. The node stops only
 //! when the agent is told to stop.
 
+use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -21,7 +22,7 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tierce_cluster::control::{ControlError, call_node_async};
-use tierce_cluster::request::ReloadSettings;
+use tierce_cluster::request::{GetTicketUse, ReloadSettings, TicketUse};
 use tierce_cluster::settings::{NODE_SETTINGS_FILE_NAME, NodeSettings};
 use tierce_config::{Config, SiteKind};
 
@@ -174,6 +175,15 @@ fn write_node_settings(settings: &NodeSettings, path: &Path) -> io::Result<PathB
     Ok(path.to_owned())
 }
 
+/// A node process that is down runs nothing.
+pub(crate) async fn is_ticket_in_use(socket: &Path, ticket: &str) -> Result<bool, ReloadError> {
+    match call_node_async(socket, GetTicketUse(ticket.to_owned()), RELOAD_TIMEOUT).await {
+        Ok(TicketUse::Active) => Ok(true),
+        Ok(TicketUse::Idle) | Err(ControlError::Unreachable { .. }) => Ok(false),
+        Err(error) => Err(ReloadError::Node(error)),
+    }
+}
+
 /// Stages the new settings, and makes them permanent only if the node accepts them or is down.
 pub(super) async fn reload_node_settings(
     socket: &Path,
@@ -185,6 +195,12 @@ pub(super) async fn reload_node_settings(
             ticket,
             node: old.node.clone().unwrap_or_default(),
         });
+    }
+    let kept: BTreeSet<_> = config.tickets.iter().map(|ticket| &ticket.name).collect();
+    for removed in old.tickets.iter().filter(|ticket| !kept.contains(&ticket.name)) {
+        if is_ticket_in_use(socket, &removed.name).await? {
+            return Err(ReloadError::RunningTicketRemoved(removed.name.clone()));
+        }
     }
     let in_use = config.data.join(NODE_SETTINGS_FILE_NAME);
     // The runtime directory takes the file even while the disk is stalled.

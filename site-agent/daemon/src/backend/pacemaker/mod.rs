@@ -565,6 +565,10 @@ async fn read_cluster_and_record_dependents(
             findings: cluster_findings,
             identifiers: findings::non_secret_identifiers(doc),
             dns_resources: tierce_cluster::observation::dns::dns_resources_by_ticket(doc),
+            definitions: tierce_cluster::observation::definitions::resource_definitions_by_ticket(
+                doc,
+            )
+            .into(),
             online_nodes: online,
             operation_results,
             local_node: Some(node),

@@ -75,6 +75,7 @@ pub struct Device {
     pub(crate) max_concurrent_commands: Option<usize>,
     /// Whether a reboot switches the outlet on again. False with `pcmk_reboot_action=off`.
     pub(crate) reboot_restores_power: bool,
+    is_disabled: bool,
 }
 
 /// The parameter that passes the plug to the agent (`pcmk_host_argument`).
@@ -136,6 +137,7 @@ impl Device {
             delay_max: Duration::ZERO,
             max_concurrent_commands: Some(1),
             reboot_restores_power: true,
+            is_disabled: false,
         };
         if name.is_empty() || name.len() > MAX_NAME_LEN {
             return Err(device.parameter_error(
@@ -171,6 +173,17 @@ impl Device {
         device.off_reliability = OffReliability::for_agent(&device.agent, &device.parameters);
         device.host_map.uses_dynamic_plug_list |= device.host_map.is_empty();
         Ok(device)
+    }
+
+    /// A disabled device has no outlet for any node. It stays in the topology, so that a level that
+    /// names it is skipped as a whole: the level's other devices alone might leave the node on.
+    #[must_use]
+    pub fn with_disabled(self, is_disabled: bool) -> Self {
+        Self { is_disabled, ..self }
+    }
+
+    pub fn is_disabled(&self) -> bool {
+        self.is_disabled
     }
 
     pub fn name(&self) -> &str {
@@ -447,6 +460,9 @@ impl Device {
 
     /// Empty if the device cannot fence `node`.
     pub(crate) fn outlets_for(self: &Arc<Self>, node: &str) -> Vec<Outlet> {
+        if self.is_disabled {
+            return Vec::new();
+        }
         // With a dynamic host list, the node must first be found among the device's plugs.
         // Heuristic agents and SBD are exempt, because they work for any node and have no plug
         // list.

@@ -42,7 +42,7 @@ pub const VERDICT_GRANT_DURATION: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VerdictRequest {
     /// Names the ring's members, so a new ring of the same members continues their grant.
-    ring_id: String,
+    half_name: String,
     /// True if the ring holds an unexpired grant at the time of sending.
     is_renewal: bool,
 }
@@ -106,12 +106,12 @@ impl VerdictClient {
     /// Fails if no address returns a valid verdict in time.
     pub async fn request_verdict(
         &mut self,
-        ring_id: &str,
+        half_name: &str,
         is_renewal: impl Fn() -> bool,
     ) -> Result<Verdict, VerdictError> {
         let mut failed_attempts = Vec::new();
         for index in 0..self.addresses.len() {
-            match self.request_from_address(&self.addresses[index], ring_id, &is_renewal).await {
+            match self.request_from_address(&self.addresses[index], half_name, &is_renewal).await {
                 Ok(verdict) => {
                     // Try the working address first next time.
                     self.addresses.rotate_left(index);
@@ -126,11 +126,12 @@ impl VerdictClient {
     async fn request_from_address(
         &self,
         address: &str,
-        ring_id: &str,
+        half_name: &str,
         is_renewal: &impl Fn() -> bool,
     ) -> Result<Verdict, RequestError> {
         let request = || {
-            let request = VerdictRequest { ring_id: ring_id.to_owned(), is_renewal: is_renewal() };
+            let request =
+                VerdictRequest { half_name: half_name.to_owned(), is_renewal: is_renewal() };
             postcard::to_stdvec(&request).unwrap_or_default()
         };
         let response = self

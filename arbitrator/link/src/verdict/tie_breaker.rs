@@ -1,4 +1,4 @@
-//! The tie-breaking rule: at most one ring of each site holds a grant at any time.
+//! The tie-breaking rule: at most one half of each site holds a grant at any time.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -7,8 +7,8 @@ use super::{VERDICT_GRANT_DURATION, Verdict, VerdictRequest};
 use crate::identity::Identity;
 
 #[derive(Debug)]
-struct RingGrant {
-    ring_id: String,
+struct HalfGrant {
+    half_name: String,
     expires_at: Instant,
 }
 
@@ -17,7 +17,7 @@ struct RingGrant {
 pub(crate) struct TieBreaker {
     /// By this time, every grant of an earlier process has expired.
     renewals_only_until: Instant,
-    grants_by_site: HashMap<Identity, RingGrant>,
+    grants_by_site: HashMap<Identity, HalfGrant>,
 }
 
 impl TieBreaker {
@@ -36,21 +36,21 @@ impl TieBreaker {
     ) -> Verdict {
         self.grants_by_site.retain(|_, grant| grant.expires_at > now);
         let blocked_until = match self.grants_by_site.get(site) {
-            Some(grant) => (grant.ring_id != request.ring_id).then_some(grant.expires_at),
+            Some(grant) => (grant.half_name != request.half_name).then_some(grant.expires_at),
             None => Some(self.renewals_only_until)
                 .filter(|hold_until| *hold_until > now && !request.is_renewal),
         };
         if let Some(until) = blocked_until {
             return Verdict::Denied(until - now);
         }
-        let grant = RingGrant {
-            ring_id: request.ring_id.clone(),
+        let grant = HalfGrant {
+            half_name: request.half_name.clone(),
             expires_at: now + VERDICT_GRANT_DURATION,
         };
         if self.grants_by_site.insert(site.clone(), grant).is_none() {
             tracing::info!(
                 %site,
-                ring = request.ring_id,
+                half = request.half_name,
                 "tie-break granted to one partition of the site"
             );
         }
@@ -65,8 +65,8 @@ mod tests {
     use super::*;
     use crate::identity::Role;
 
-    fn initial_request(ring: &str) -> VerdictRequest {
-        VerdictRequest { ring_id: ring.to_owned(), is_renewal: false }
+    fn initial_request(half: &str) -> VerdictRequest {
+        VerdictRequest { half_name: half.to_owned(), is_renewal: false }
     }
 
     fn renewal_request(ring: &str) -> VerdictRequest {

@@ -2,7 +2,7 @@
 //!
 //! pcs reads the names of the cluster and its nodes from that file. The real file belongs to
 //! corosync's package, and may be the way back to Pacemaker. So it stays as it is, and pcs runs in
-//! a mount namespace where another file covers it.
+//! a mount namespace where another directory covers /etc/corosync.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -14,21 +14,24 @@ use tierce_cluster::view::NodeView;
 
 use crate::node;
 
-const COROSYNC_CONF_PATH: &str = "/etc/corosync/corosync.conf";
+const COROSYNC_DIR: &str = "/etc/corosync";
 
-/// Covers the file for this process and its children. The process must have only one thread.
+/// Covers the directory for this process and its children, whether or not it has the file. The
+/// process must have only one thread.
 pub(super) fn overlay_for_this_process(socket: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let nodes = query_membership(socket)?.nodes;
     let name = node::run_pacemaker_command(socket, "crm_attribute", &["-qG", "-n", "cluster-name"]);
-    // The mount keeps the content after the temporary file has been deleted.
-    let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, render(name.as_deref().unwrap_or("tierce").trim(), &nodes))?;
+    let text = render(name.as_deref().unwrap_or("tierce").trim(), &nodes);
     let set_flags = |target, flags| mount(None::<&str>, target, None::<&str>, flags, None::<&str>);
     unshare(CloneFlags::CLONE_NEWNS)?;
     set_flags("/", MsFlags::MS_REC | MsFlags::MS_SLAVE)?;
-    mount(Some(file.path()), COROSYNC_CONF_PATH, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+    // Without corosync's package, the mount point is missing.
+    std::fs::create_dir_all(COROSYNC_DIR)?;
+    mount(Some("tierce"), COROSYNC_DIR, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
+    std::fs::write(Path::new(COROSYNC_DIR).join("corosync.conf"), text)?;
+    std::fs::create_dir(Path::new(COROSYNC_DIR).join("uidgid.d"))?; // `pcs config` lists it.
     // An edit through pcs must fail, because it would have no effect.
-    set_flags(COROSYNC_CONF_PATH, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY)?;
+    set_flags(COROSYNC_DIR, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY)?;
     Ok(())
 }
 

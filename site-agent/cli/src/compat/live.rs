@@ -49,7 +49,7 @@ pub(super) fn run_crm_resource(socket: &Path, args: &CrmResourceArgs) -> Result<
     Ok(String::new())
 }
 
-fn wait_until(
+pub(super) fn wait_until(
     timeout: Duration,
     timeout_message: &str,
     inspect: Tierce<'_>,

@@ -69,7 +69,12 @@ fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitC
         EmulationMode::OriginalProgram => return Err(exec_failure(name, &original.exec())),
         EmulationMode::Pcs => {
             // Most commands of pcs do not read the file, so it also runs without it.
-            let _ = corosync_conf::overlay_for_this_process(socket);
+            if let Err(error) = corosync_conf::overlay_for_this_process(socket) {
+                eprintln!(
+                    "warning: pcs cannot see this site's nodes ({error}); that needs root and a \
+                     running tierce-agent"
+                );
+            }
             return Err(exec_failure(name, &original.exec()));
         }
         EmulationMode::OriginalOnCibCopy(status) => {

@@ -3,10 +3,12 @@
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use tierce_cluster::control::query_membership;
 use tierce_cluster::view::{MembershipView, NodeView, PathCondition};
+use tierce_remedy::Tierce;
 
 use crate::CliContext;
 use crate::failure::Failure;
@@ -15,6 +17,8 @@ use crate::node::failure_from_control_error;
 
 /// The exit code of `corosync-quorumtool` on a node without quorum.
 const EXIT_NOT_QUORATE: u8 = 2;
+/// How long `pcs quorum unblock` waits for its confirmations to give the ring quorum.
+const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The supported subset of the options of `corosync-quorumtool`.
 #[derive(Debug, Parser)]
@@ -83,8 +87,15 @@ pub(super) fn run_cmapctl(socket: &Path, args: &[String]) -> Result<Option<Strin
         ["-g", key @ "runtime.votequorum.wait_for_all_status"] => {
             Some(format!("{key} (u8) = {}\n", u8::from(view.awaits_proof)))
         }
-        // pcs has confirmed that the absent nodes are off, and only that ends the wait.
-        ["-s", "quorum.cancel_wait_for_all", "u8", "1"] if !view.awaits_proof => {
+        // pcs has confirmed that the absent nodes are off, and only that ends the wait. The ring
+        // learns of it a moment later.
+        ["-s", "quorum.cancel_wait_for_all", "u8", "1"] => {
+            let is_unblocked = || {
+                let view = query_membership(socket).map_err(|e| failure_from_control_error(&e))?;
+                Ok(!view.awaits_proof)
+            };
+            let message = "nothing proves that the absent nodes are off";
+            super::live::wait_until(UNBLOCK_TIMEOUT, message, Tierce::Nodes, is_unblocked)?;
             Some(String::new())
         }
         _ => None,

@@ -79,7 +79,7 @@ pub(crate) enum Message {
         result: Result<(), Vec<RemainingResource>>,
     },
     /// Sets the option `cluster-name`, unless the CIB has it by now.
-    NameCluster(String),
+    SetMissingClusterName(String),
     /// A node's agent wants to become active. `store_id` is used if the journal has no id yet.
     /// `ring_seq` is the quorate ring in which the node sent the claim.
     AgentClaim {

@@ -6,6 +6,7 @@ use tierce_cib::ids::IdIndex;
 use tierce_cib::nvset::NvPairs;
 use tierce_cib::rules::RuleContext;
 use tierce_cib::values::is_true;
+use tierce_cib::views::resources::is_disabled;
 use tierce_cib::xml::{Document, Element};
 use tierce_fencing::{
     Action, Device, Fencer, FencerSettings, FencingError, FencingLevel, LevelTarget, Request,
@@ -35,7 +36,7 @@ pub(crate) fn parse_fencing_config(doc: &Document) -> CibFencingConfig {
     let (mut devices, mut errors) = (Vec::new(), Vec::new());
     for primitive in stonith {
         match parse_fence_device(primitive, &ids) {
-            Ok(device) => devices.push(device),
+            Ok(device) => devices.push(device.with_disabled(is_disabled(doc, primitive, &ids))),
             Err(e) => errors.push(e.to_string()),
         }
     }
@@ -101,9 +102,9 @@ pub(crate) fn is_fencing_enabled(doc: &Document) -> bool {
     pairs.find(is_option).is_none_or(|pair| is_true(pair.attr("value")))
 }
 
-/// Monitors each device and queries the power state of each node. `nodes` pairs each name with
-/// whether that node is running. The test creates its own `Fencer`s, so that a real fencing does
-/// not queue behind it.
+/// Monitors each enabled device and queries the power state of each node. `nodes` pairs each name
+/// with whether that node is running. The test creates its own `Fencer`s, so that a real fencing
+/// does not queue behind it.
 pub(crate) async fn test_devices_and_power_queries(
     settings: FencerSettings,
     doc: Document,
@@ -124,7 +125,7 @@ pub(crate) async fn test_devices_and_power_queries(
         }
     };
     let mut tasks = JoinSet::new();
-    for device in &devices {
+    for device in devices.iter().filter(|device| !device.is_disabled()) {
         let (fencer, name) = (monitor_fencer.clone(), device.name().to_owned());
         tasks.spawn(async move {
             let subject = FenceTestSubject::Device(name.clone());
@@ -200,5 +201,45 @@ mod tests {
             "{errors:?}"
         );
         assert!(is_fencing_enabled(&doc));
+    }
+
+    #[test]
+    fn stopped_device_is_not_used_and_its_level_is_skipped_as_a_whole() {
+        let role = |role: &str| {
+            let pair = format!("<nvpair name='target-role' value='{role}'/>");
+            format!("<meta_attributes>{pair}</meta_attributes>")
+        };
+        let device = |id: &str, meta: &str| {
+            format!(
+                "<primitive id='{id}' class='stonith' type='fence_apc'>{meta}<instance_attributes>\
+                 <nvpair name='pcmk_host_list' value='n1 n2'/></instance_attributes></primitive>"
+            )
+        };
+        let in_stopped_clone =
+            |device| format!("<clone id='x'>{}{device}</clone>", role("Stopped"));
+        for (device_a, expected) in [
+            (device("a", ""), ["a+b c", "a b c"]),
+            (device("a", &role("Stopped")), ["c", "b c"]),
+            (in_stopped_clone(device("a", "")), ["c", "b c"]),
+            (in_stopped_clone(device("a", &role("Started"))), ["a+b c", "a b c"]),
+        ] {
+            let text = format!(
+                "<cib><configuration><resources>{device_a}{}{}</resources><fencing-topology>\
+                 <fencing-level target='n1' index='1' devices='a,b'/>\
+                 <fencing-level target='n1' index='2' devices='c'/>\
+                 </fencing-topology></configuration></cib>",
+                device("b", ""),
+                device("c", "")
+            );
+            let CibFencingConfig { devices, levels, .. } =
+                parse_fencing_config(&Document::parse(text).unwrap());
+            let plans = tierce_fencing::plan_fencings(devices, levels, &["n1", "n2"]).unwrap();
+            let format_level = |level: &Vec<(String, String)>| {
+                level.iter().map(|(device, _)| device.as_str()).collect::<Vec<_>>().join("+")
+            };
+            let levels = plans.iter().map(|plan| plan.levels.iter().map(format_level));
+            let levels: Vec<_> = levels.map(|names| names.collect::<Vec<_>>().join(" ")).collect();
+            assert_eq!(levels, expected, "{device_a}");
+        }
     }
 }

@@ -389,7 +389,7 @@ impl NodeSettings {
     }
 
     /// True if half of the votes has no quorum until the tie is decided.
-    pub(crate) fn has_tie_vote(&self) -> bool {
+    pub(crate) fn needs_tie_vote(&self) -> bool {
         !self.two_node && self.total_votes().is_multiple_of(2)
     }
 
@@ -466,7 +466,7 @@ impl NodeSettings {
         ring.node_votes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
         ring.timing = self.ring_timing();
         ring.vote_rules.two_node = self.two_node;
-        ring.vote_rules.arbitrator_votes = u32::from(self.has_tie_vote());
+        ring.vote_rules.arbitrator_votes = u32::from(self.needs_tie_vote());
         let read_key = |path: &PathBuf| {
             let file_error =
                 |reason: String| SettingsError::InvalidFile { path: path.clone(), reason };

@@ -382,8 +382,8 @@ impl MembershipView {
             ring: view.map(|view| view.ring.to_string()),
             quorate: status.quorate,
             awaits_proof: quorum.is_some_and(|q| {
-                use tierce_ring::QuorumReason::{NeedsArbitrator, WaitingForAll};
-                matches!(q.reason, NeedsArbitrator | WaitingForAll)
+                use tierce_ring::QuorumReason::{NeedsArbitrator, NeedsProof};
+                matches!(q.reason, NeedsArbitrator | NeedsProof)
             }),
             quorum_reason: quorum
                 .map_or_else(|| "there is no ring yet".to_owned(), |q| q.reason.to_string()),

@@ -203,7 +203,7 @@ pub enum QuorumReason {
     TooFewVotes,
     /// Not quorate: the ring has exactly half of the votes, and a member has not been in a quorate
     /// ring since it started. Only `Input::AbsentNodesOff` or another node helps.
-    WaitingForAll,
+    NeedsProof,
     /// Not quorate, but the arbitrator's vote would suffice. The driver should request it.
     NeedsArbitrator,
     /// Not quorate yet. Some members were in an earlier ring with nodes that are now absent. Their
@@ -224,7 +224,7 @@ impl fmt::Display for QuorumReason {
             Self::AbsentNodesOff => f.write_str("half of the votes, and the other half is off"),
             Self::Arbitrator(_) => f.write_str("the arbitrator has decided for this ring"),
             Self::TooFewVotes => f.write_str("too few votes"),
-            Self::WaitingForAll => f.write_str("the other half was not seen since the start"),
+            Self::NeedsProof => f.write_str("the other half was not seen since the start"),
             Self::NeedsArbitrator => f.write_str("waiting for the arbitrator's vote"),
             Self::VotesBound => {
                 f.write_str("waiting for the quorum leases of absent nodes to expire")

@@ -47,7 +47,7 @@ pub(crate) fn evaluate_quorum(context: &QuorumContext<'_>, members: &[Voter]) ->
     let (tie_votes, reason) = match context.arbitrator_vote_deadline {
         _ if !is_tied => (0, QuorumReason::Majority),
         _ if context.are_absent_nodes_off => (rules.arbitrator_votes, QuorumReason::AbsentNodesOff),
-        _ if has_newcomer => return outcome(present, false, QuorumReason::WaitingForAll),
+        _ if has_newcomer => return outcome(present, false, QuorumReason::NeedsProof),
         _ if rules.two_node => (0, QuorumReason::TwoNode),
         Some(until) => (rules.arbitrator_votes, QuorumReason::Arbitrator(until)),
         None => return outcome(present, false, QuorumReason::NeedsArbitrator),
@@ -64,8 +64,8 @@ pub(crate) fn evaluate_quorum(context: &QuorumContext<'_>, members: &[Voter]) ->
 #[cfg(test)]
 mod tests {
     use QuorumReason::{
-        AbsentNodesOff, Arbitrator, Majority, NeedsArbitrator, TooFewVotes, TwoNode, VotesBound,
-        WaitingForAll,
+        AbsentNodesOff, Arbitrator, Majority, NeedsArbitrator, NeedsProof, TooFewVotes, TwoNode,
+        VotesBound,
     };
 
     use super::*;
@@ -114,7 +114,7 @@ mod tests {
         let newcomer = || Voter { is_newcomer: true, ..voter(2) };
         for (members, are_absent_nodes_off, expected) in [
             (vec![voter(2)], false, (true, TwoNode)),
-            (vec![newcomer()], false, (false, WaitingForAll)),
+            (vec![newcomer()], false, (false, NeedsProof)),
             (vec![newcomer()], true, (true, AbsentNodesOff)),
             (vec![newcomer(), newcomer()], false, (true, Majority)),
         ] {
@@ -133,7 +133,7 @@ mod tests {
         for (members, has_vote, are_absent_nodes_off, expected) in [
             (vec![voter(5), voter(5)], false, false, (false, NeedsArbitrator)),
             (vec![voter(5), voter(5)], true, false, (true, Arbitrator(until))),
-            (vec![voter(5), newcomer()], true, false, (false, WaitingForAll)),
+            (vec![voter(5), newcomer()], true, false, (false, NeedsProof)),
             (vec![voter(5), newcomer()], false, true, (true, AbsentNodesOff)),
             (vec![voter(5), bound()], true, true, (false, VotesBound)),
             (vec![voter(5)], true, true, (false, TooFewVotes)),

@@ -232,7 +232,7 @@ fn restarted_half_is_quorate_only_by_proof() {
         sim.run_for(2_000 * MS);
         let view = &sim.nodes[&NodeId(2)].view_history.last().expect("a view").1;
         let ring = view.ring;
-        assert_eq!(view.quorum.reason, QuorumReason::WaitingForAll);
+        assert_eq!(view.quorum.reason, QuorumReason::NeedsProof);
         let expires_at = tierce_ring::Time::from_nanos(u64::MAX / 2);
         sim.send_input(NodeId(2), Input::ArbitratorVote { ring, expires_at });
         assert!(is_quorate(&sim, 1) && !is_quorate(&sim, 2));

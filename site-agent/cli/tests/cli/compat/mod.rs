@@ -52,7 +52,8 @@ struct TestSite {
 }
 
 impl TestSite {
-    fn new(manager: ClusterManager) -> Self {
+    /// Boots `machine_count` machines of a site that has `node_count` nodes.
+    fn boot(manager: ClusterManager, machine_count: usize, node_count: usize) -> Self {
         let (dir, boots) = (create_temp_dir("compat-").unwrap(), Arc::new(AtomicUsize::new(0)));
         let (root, count) = (dir.path().to_owned(), Arc::clone(&boots));
         pacemaker::write_corosync_config(&root.join("etc"), 0..3).unwrap();
@@ -70,7 +71,7 @@ impl TestSite {
                 return pacemaker::start(machine, &root.join("etc"), &log);
             }
             let file = disk_dir.join("node.toml");
-            let mut settings = node_settings(n, 0..3, &disk_dir, &root.join("key"));
+            let mut settings = node_settings(n, 0..node_count, &disk_dir, &root.join("key"));
             settings.cluster_name = Some("rig".to_owned());
             settings.write(&file).unwrap();
             let program = Programs::locate().unwrap().path("tierce-site-node").unwrap();
@@ -79,7 +80,8 @@ impl TestSite {
             // The process needs no handle: it ends when the machine is powered off.
             std::mem::forget(machine.start_process("node", node, &log).unwrap());
         };
-        let site = Self { cluster: BmcCluster::new(3, boot).unwrap(), boot_count: boots, dir };
+        let cluster = BmcCluster::new(machine_count, boot).unwrap();
+        let site = Self { cluster, boot_count: boots, dir };
         let devices = site.cluster.fence_devices_xml("fence_ipmilan");
         write(site.dir.path().join("devices.xml"), format!("<resources>{devices}</resources>"))
             .unwrap();
@@ -87,6 +89,11 @@ impl TestSite {
         if manager == ClusterManager::Tierce {
             site.run_shell_checked("install_compat");
         }
+        site
+    }
+
+    fn new(manager: ClusterManager) -> Self {
+        let site = Self::boot(manager, 3, 3);
         site.run_shell_checked("online 3");
         site.run_shell_checked(if manager == ClusterManager::Tierce {
             "begin_tierce"
@@ -254,4 +261,13 @@ fn pcs_and_crmsh_behave_as_on_pacemaker() {
     failed.retain(|command| command != INTENDED_DIFFERENCE);
     assert!(failed.is_empty(), "{failed:#?}");
     sites[0].run_shell_checked("remove_compat");
+}
+
+#[test]
+fn pcs_quorum_unblock_starts_a_lone_node_that_has_no_corosync_conf() {
+    if !has_root_and_programs(&["/usr/sbin/pcs", "/usr/bin/ipmi_sim", "/usr/bin/dpkg-deb"]) {
+        return;
+    }
+    let site = TestSite::boot(ClusterManager::Tierce, 1, 2);
+    site.run_shell_checked("unblock_lone_node");
 }

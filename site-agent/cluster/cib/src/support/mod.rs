@@ -198,12 +198,6 @@ impl<'a> Search<'a> {
             return;
         }
         self.check_for_rules(primitive, "instance_attributes", table::RULE_IN_FENCE_DEVICE);
-        let disables = |(name, value): (&str, &str)| {
-            name == "target-role" && value.eq_ignore_ascii_case("stopped")
-        };
-        if self.pairs(primitive, "meta_attributes").into_iter().any(disables) {
-            self.check(primitive, Scope::Combination, table::DISABLED_FENCE_DEVICE, None);
-        }
     }
 
     fn check_for_rules(&mut self, owner: Element<'a>, set_tag: &'a str, combination: &str) {

@@ -6,7 +6,6 @@ use super::{InactiveValue, Row, Scope, Support};
 
 pub(super) const RULE_IN_ALERT: &str = "alert//rule";
 pub(super) const RULE_IN_FENCE_DEVICE: &str = "stonith//rule";
-pub(super) const DISABLED_FENCE_DEVICE: &str = "stonith//target-role=Stopped";
 pub(super) const DELAY_OF_SINGLE_ACTION: &str = "op[interval=0]//start-delay";
 
 const fn applied(names: &'static str, remark: &'static str) -> Row {
@@ -270,9 +269,9 @@ const AGENTS: &[Row] = &[
 const COMBINATIONS: &[Row] = &[
     refused(RULE_IN_ALERT, "the settings of an alert cannot have rules"),
     refused(RULE_IN_FENCE_DEVICE, "the parameters of a fence device cannot have rules"),
-    no_effect(
-        DISABLED_FENCE_DEVICE,
-        "a stopped fence device is not monitored, but it fences until you delete it",
+    applied(
+        "stonith//target-role=Stopped",
+        "a stopped fence device is not used, and a fencing level that names it is skipped",
     ),
     refused(DELAY_OF_SINGLE_ACTION, "only a recurring operation can have a start-delay"),
 ];

@@ -104,7 +104,7 @@ fn each_kind_of_use_is_found_once() {
         (format!("<primitive class='stonith'>{rule}</primitive>"), Some(Refused)),
         (format!("<primitive class='lsb'>{rule}</primitive>"), None),
         (format!("<alert><recipient>{rule}</recipient></alert>"), Some(Refused)),
-        (meta("primitive class='stonith'", "target-role", "Stopped"), Some(NoEffect)),
+        (meta("primitive class='stonith'", "target-role", "Stopped"), None),
     ] {
         let uses = find_unsupported(&parse_configuration(&content));
         let found: Vec<Support> = uses.iter().map(|found| found.support).collect();

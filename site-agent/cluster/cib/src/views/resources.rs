@@ -1,6 +1,8 @@
 //! Resources: primitives with their templates, groups, clones, bundles.
 
 use crate::ids::IdIndex;
+use crate::nvset::NvPairs;
+use crate::rules::RuleContext;
 use crate::xml::{Document, Element};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,19 @@ pub fn top_level_resources<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> Vec<Reso
     let section = doc.root().child("configuration").and_then(|part| part.child("resources"));
     let children = section.into_iter().flat_map(Element::children);
     children.filter_map(|element| Resource::from_element(element, ids)).collect()
+}
+
+/// True if `target-role` is `Stopped` for the primitive. Its own value comes first, then those of
+/// its template, its parents and `rsc_defaults`. Rules see neither a node nor a time.
+pub fn is_disabled<'a>(doc: &'a Document, primitive: Element<'a>, ids: &IdIndex<'a>) -> bool {
+    let ancestors = std::iter::successors(Some(primitive), |element| element.parent());
+    let owners = ancestors.map_while(|element| Resource::from_element(element, ids));
+    let defaults = doc.root().child("configuration").and_then(|part| part.child("rsc_defaults"));
+    let mut meta = NvPairs::default();
+    for owner in owners.flat_map(|r| [Some(r.element), r.template]).chain([defaults]).flatten() {
+        meta.merge_sets(owner.children_named("meta_attributes"), ids, &RuleContext::default());
+    }
+    meta.get("target-role").is_some_and(|role| role.eq_ignore_ascii_case("stopped"))
 }
 
 impl<'a> Resource<'a> {

@@ -43,20 +43,34 @@ struct ResourceDependency<'a> {
 
 /// Returns an entry for every primitive and bundle except fence devices, keyed by id.
 pub fn ticket_dependencies(doc: &Document) -> BTreeMap<&str, TicketDependencies<'_>> {
+    DependencyGraph::from_document(doc, &IdIndex::new(doc)).propagate_tickets()
+}
+
+/// Resolves ids of resources, tags and templates to the primitives and bundles that they stand for.
+/// Ignores fence devices and all other names.
+pub fn resolve_to_primitives<'a>(
+    doc: &'a Document,
+    names: impl IntoIterator<Item = &'a str>,
+) -> BTreeSet<&'a str> {
     let ids = IdIndex::new(doc);
-    let mut graph = DependencyGraph {
-        ids: &ids,
-        tickets_by_resource: BTreeMap::new(),
-        leaf_resources_by_id: BTreeMap::new(),
-        dependencies: vec![],
-    };
-    for top in top_level_resources(doc, &ids) {
-        graph.add_resource(top, top.id(), &mut Vec::new());
+    let graph = DependencyGraph::from_document(doc, &ids);
+    names.into_iter().flat_map(|name| graph.expand_to_leaves(name)).collect()
+}
+
+/// Adds the primitives and bundles that cannot run without one of `resources`, also indirectly.
+pub fn with_dependents<'a>(
+    doc: &'a Document,
+    mut resources: BTreeSet<&'a str>,
+) -> BTreeSet<&'a str> {
+    let dependencies = DependencyGraph::from_document(doc, &IdIndex::new(doc)).dependencies;
+    let mut changed = true;
+    while std::mem::take(&mut changed) {
+        for dependency in &dependencies {
+            changed |=
+                resources.contains(dependency.primary) && resources.insert(dependency.dependent);
+        }
     }
-    for constraint in parse_constraints(doc, &ids) {
-        graph.add_constraint(&constraint);
-    }
-    graph.propagate_tickets()
+    resources
 }
 
 /// The value `none` declares that a resource intentionally runs without a ticket.
@@ -127,7 +141,23 @@ fn is_ordered_or_colocated(group: Element<'_>) -> bool {
     !is_off("ordered") || !is_off("collocated")
 }
 
-impl<'a> DependencyGraph<'_, 'a> {
+impl<'i, 'a> DependencyGraph<'i, 'a> {
+    fn from_document(doc: &'a Document, ids: &'i IdIndex<'a>) -> Self {
+        let mut graph = Self {
+            ids,
+            tickets_by_resource: BTreeMap::new(),
+            leaf_resources_by_id: BTreeMap::new(),
+            dependencies: vec![],
+        };
+        for top in top_level_resources(doc, ids) {
+            graph.add_resource(top, top.id(), &mut Vec::new());
+        }
+        for constraint in parse_constraints(doc, ids) {
+            graph.add_constraint(&constraint);
+        }
+        graph
+    }
+
     fn add_resource(&mut self, resource: Resource<'a>, top: &'a str, ancestors: &mut Vec<&'a str>) {
         if resource.attr("class") == Some("stonith") {
             return;

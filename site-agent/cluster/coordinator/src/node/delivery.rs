@@ -140,7 +140,7 @@ impl Node {
                 self.replica.reconcile_nodes(&node_list, ring);
                 self.pending_effects.push_back(Effect::PersistCib);
             }
-            Message::NameCluster(name) => {
+            Message::SetMissingClusterName(name) => {
                 self.replica.set_missing_cluster_name(&name, ring);
                 self.pending_effects.push_back(Effect::PersistCib);
             }

@@ -157,7 +157,7 @@ impl Node {
                 && cluster_name::is_missing(self.replica.cib())
             {
                 // Rules may choose parameters by the name, so the plan waits for it.
-                let message = Message::NameCluster(name.clone());
+                let message = Message::SetMissingClusterName(name.clone());
                 self.lost_tickets_of_requested_plan = Some(lost_tickets);
                 let tag = self.submit_to_ring(&message, Guarantee::Agreed);
                 self.message_tags_blocking_plan.insert(tag);

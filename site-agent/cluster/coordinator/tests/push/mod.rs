@@ -326,6 +326,121 @@ fn disabling_a_resource_may_stop_its_dependents_without_force() {
     assert_eq!(site.resource_host("r2"), None);
 }
 
+fn nvpair_set(tag: &str, owner: &str, name: &str, value: &str) -> String {
+    let id = format!("{owner}-{name}");
+    format!(r#"<{tag} id="{id}"><nvpair id="{id}-v" name="{name}" value="{value}"/></{tag}>"#)
+}
+
+/// Inserts `content` as the first child of the element whose start tag ends with `tag_end`.
+fn insert_child(text: &str, tag: &str, tag_end: &str, content: &str) -> String {
+    let text = text.replace(&format!("{tag_end}/>"), &format!("{tag_end}></{tag}>"));
+    text.replace(&format!("{tag_end}>"), &format!("{tag_end}>{content}"))
+}
+
+fn insert_into_resource(text: &str, n: usize, content: &str) -> String {
+    let tag_end = format!(r#"id="r{n}" class="ocf" provider="pacemaker" type="Dummy""#);
+    insert_child(text, "primitive", &tag_end, content)
+}
+
+fn add_constraint(text: &str, constraint: &str) -> String {
+    insert_child(text, "constraints", "<constraints", constraint)
+}
+
+/// Each node has room for one resource, and `r1` has priority. Resource N prefers node N, and may
+/// not run on a node with a lower number.
+fn site_without_spare_capacity(constraints: &str) -> SimSite {
+    let mut text = add_option(&cib_xml(3, 3), "placement-strategy", "utilization");
+    for n in 1..=3 {
+        let cpu = |owner: &str| nvpair_set("utilization", &format!("{owner}{n}"), "cpu", "1");
+        let home = format!(r#"<rsc_location id="home{n}" rsc="r{n}" node="n{n}" score="5"/>"#);
+        text = insert_child(&text, "node", &format!(r#"uname="n{n}""#), &cpu("n"));
+        text = add_constraint(&insert_into_resource(&text, n, &cpu("r")), &home);
+        for lower in 1..n {
+            let place = format!(r#"id="not{n}{lower}" rsc="r{n}" node="n{lower}""#);
+            text = add_constraint(&text, &format!(r#"<rsc_location {place} score="-INFINITY"/>"#));
+        }
+    }
+    let text = insert_into_resource(&text, 1, &nvpair_set("meta_attributes", "r", "priority", "9"));
+    let mut site = SimSite::with_cib(3, &add_constraint(&text, constraints));
+    site.run_until_settled(20_000);
+    assert!((1..=3).all(|n| site.resource_host(&format!("r{n}")).is_some()), "{:#?}", site.log);
+    site
+}
+
+#[test]
+fn change_that_crowds_out_an_unrelated_service_is_refused() {
+    let ban = r#"<rsc_location id="ban" rsc="r1" node="n1" score="-INFINITY"/>"#;
+    let moves = [2, 3]
+        .map(|n| format!(r#"<rsc_location id="move" rsc="r1" node="n{n}" score="INFINITY"/>"#));
+    // An ordering that stops nothing does not relate the services either.
+    for constraints in ["", r#"<rsc_order id="after" first="r1" then="r3" kind="Optional"/>"#] {
+        let mut site = site_without_spare_capacity(constraints);
+        let mut errors = Vec::new();
+        for constraint in [ban, &moves[0], &moves[1]] {
+            errors.push(push_edit(&mut site, false, |text| add_constraint(&text, constraint)));
+        }
+        errors.push(push_edit(&mut site, false, |text| {
+            insert_child(&text, "node", r#"uname="n1""#, STANDBY_XML)
+        }));
+        for error in errors {
+            let error = error.expect("the push is refused");
+            assert!(error.contains("would stop, although") && !error.contains("r1"), "{error}");
+        }
+        assert!((1..=3).all(|n| site.resource_host(&format!("r{n}")).is_some()));
+    }
+}
+
+#[test]
+fn edit_excuses_neither_a_prerequisite_nor_a_namesake_nor_a_dependent_that_it_leaves_alone() {
+    let mut site = site_with_dependent_resources();
+    let error = push_edit(&mut site, false, |text| {
+        let text = insert_into_resource(&text, 2, &nvpair_set("meta_attributes", "r", "my", "r1"));
+        add_option(&text, "stop-all-resources", "true")
+    });
+    assert!(error.as_ref().is_some_and(|e| e.contains("r1 would stop, although")), "{error:?}");
+
+    let mut site = site_without_spare_capacity(r#"<rsc_order id="after" first="r1" then="r3"/>"#);
+    let error = push_edit(&mut site, false, |text| {
+        let text = insert_into_resource(&text, 1, &nvpair_set("meta_attributes", "r", "my", "1"));
+        let text =
+            insert_into_resource(&text, 2, &nvpair_set("meta_attributes", "s", "priority", "5"));
+        add_constraint(&text, r#"<rsc_location id="move" rsc="r2" node="n2" score="-INFINITY"/>"#)
+    });
+    assert!(error.as_ref().is_some_and(|e| e.contains("r3 would stop, although")), "{error:?}");
+}
+
+#[test]
+fn ban_may_stop_the_resource_and_its_dependents_without_force() {
+    let mut site = site_with_dependent_resources();
+    let ban = r##"<rsc_location id="ban" rsc="r1"><rule id="ban-r" score="-INFINITY">
+        <expression id="ban-e" attribute="#uname" operation="defined"/></rule></rsc_location>"##;
+    assert_eq!(push_edit(&mut site, false, |text| add_constraint(&text, ban)), None);
+    assert_eq!(site.resource_host("r2"), None);
+}
+
+#[test]
+fn stopping_a_fence_device_is_refused_if_a_node_needs_it() {
+    let spare = r#"<primitive id="spare" class="stonith" type="fence_dummy"/></resources>"#;
+    let level = r#"<fencing-topology><fencing-level id="l" target="n2" index="1"
+        devices="power,spare"/></fencing-topology></configuration>"#;
+    let two_devices = cib_xml(3, 1).replace("</resources>", spare);
+    for (stored, uncovered) in [
+        (cib_xml(3, 1), Some("cover n1, n2, n3 any")),
+        (two_devices.replace("</configuration>", level), Some("cover n2 any")),
+        (two_devices, None),
+    ] {
+        let mut site = SimSite::with_cib(3, &stored);
+        site.run_until_settled(20_000);
+        let error = push_edit(&mut site, false, |text| {
+            let role = nvpair_set("meta_attributes", "power", "target-role", "Stopped");
+            let tag_end = r#"id="power" class="stonith" type="fence_dummy""#;
+            insert_child(&text, "primitive", tag_end, &role)
+        });
+        assert_eq!(error.is_some(), uncovered.is_some(), "{error:?}");
+        assert!(error.unwrap_or_default().contains(uncovered.unwrap_or_default()));
+    }
+}
+
 #[test]
 fn maintenance_can_end_although_it_has_held_stops_back() {
     let mut site = site_with_dependent_resources();

@@ -38,6 +38,11 @@ impl FindingCollector<'_> {
         }
         let CibFencingConfig { devices, levels, mut errors } =
             devices::parse_fencing_config(self.cib);
+        let all_enabled = devices.iter().map(|d| d.clone().with_disabled(false)).collect();
+        let plans_if_enabled =
+            tierce_fencing::plan_fencings(all_enabled, levels.clone(), &self.node_names);
+        let disabled = devices.iter().filter(|device| device.is_disabled());
+        let disabled: Vec<String> = disabled.map(|device| device.name().to_owned()).collect();
         let plans = tierce_fencing::plan_fencings(devices, levels, &self.node_names);
         errors.extend(plans.as_ref().err().map(ToString::to_string));
         let is_tierce_managed = self.manager == ClusterManager::Tierce;
@@ -60,11 +65,23 @@ impl FindingCollector<'_> {
             uncovered.map(|(node, plan)| (*node, !plan.levels.is_empty())).unzip();
         if !uncovered.is_empty() {
             let mut message = format!("no fence device covers {}", uncovered.join(", "));
-            if has_device.contains(&true) {
-                message += " with a proof; that needs a BMC, a power switch or SBD";
+            let stopped_device = (self.node_names.iter().zip(plans_if_enabled.unwrap_or_default()))
+                .filter(|(node, _)| uncovered.contains(node))
+                .flat_map(|(_, plan)| plan.levels.concat())
+                .find_map(|(device, _)| disabled.contains(&device).then_some(device));
+            if let Some(device) = stopped_device {
+                self.add_finding(
+                    format!("{message}, because {device} is stopped"),
+                    Tierce::ClusterStart(&device),
+                    remedy!("pcs stonith enable {device}"),
+                );
+            } else {
+                if has_device.contains(&true) {
+                    message += " with a proof; that needs a BMC, a power switch or SBD";
+                }
+                let add = Remedy::from(Tierce::ClusterAddFence(&uncovered[0]));
+                self.add_finding(message, add, remedy!("pcs stonith create --help"));
             }
-            let add = Remedy::from(Tierce::ClusterAddFence(&uncovered[0]));
-            self.add_finding(message, add, remedy!("pcs stonith create --help"));
         }
         self.add_sbd_fault_findings();
         // Report a failed test only if no more specific finding explains it.
@@ -124,7 +141,8 @@ impl FindingCollector<'_> {
     /// Returns true if there are fence devices and all are SBD. Such a site cannot power a fenced
     /// node back on.
     pub(super) fn has_only_sbd_devices(&self) -> bool {
-        let configured = devices::parse_fence_devices(self.cib);
+        let mut configured = devices::parse_fence_devices(self.cib);
+        configured.retain(|device| !device.is_disabled());
         !configured.is_empty() && configured.iter().all(Device::is_sbd)
     }
 

@@ -71,7 +71,7 @@ impl NodeTask {
         let present = self.settings.nodes.iter().filter(|node| members.contains(&NodeId(node.id)));
         let share = (2 * present.map(|n| n.votes).sum::<u32>()).cmp(&self.settings.total_votes());
         let had_quorum = self.ring_view.as_ref().is_some_and(|view| view.quorum.quorate);
-        if share.is_lt() || !self.settings.has_tie_vote() {
+        if share.is_lt() || !self.settings.needs_tie_vote() {
             self.set_tie_pending_since(None);
         } else if had_quorum && !view.quorum.quorate {
             self.set_tie_pending_since(Some(now));
@@ -133,13 +133,13 @@ impl NodeTask {
             drop(self.membership.send_ring_input(RingInput::AbsentNodesOff { ring }).await);
         }
         // A half that has won by proof keeps asking, so that a restarted node finds the vote taken.
-        let is_newcomer = quorum.reason == QuorumReason::WaitingForAll;
+        let is_newcomer = quorum.reason == QuorumReason::NeedsProof;
         let asks = !is_newcomer || tie.began_at + BOOT_GRACE_PERIOD <= now;
         self.arbitrator.request_verdicts_for(asks.then(|| TiedRing {
             ring,
             half_name: tie.members.iter().map(ToString::to_string).collect::<Vec<_>>().join("+"),
             is_newcomer,
-            handicap: if is_newcomer {
+            request_delay: if is_newcomer {
                 HEALTH_CHECK_INTERVAL
             } else if tie.is_preferred || tie.has_grant == Some(true) {
                 Duration::ZERO
@@ -151,7 +151,7 @@ impl NodeTask {
         let is_denied = tie.has_grant == Some(false) && !unproven.is_empty();
         let must_fence = match quorum.reason {
             QuorumReason::NeedsArbitrator => !is_denied,
-            QuorumReason::WaitingForAll => tie.has_grant == Some(true),
+            QuorumReason::NeedsProof => tie.has_grant == Some(true),
             _ => false,
         };
         if !must_fence && !self.tie.fencings.is_empty() {
@@ -240,7 +240,8 @@ impl NodeTask {
             let must_wait = decides_tie || !(wait + plan.max_delay).is_zero();
             must_wait.then(|| (wait, tie.cancel_tx.subscribe()))
         });
-        let has_sbd = self.fencer.iter().flat_map(|current| &current.devices).any(Device::is_sbd);
+        let devices = self.fencer.iter().flat_map(|current| &current.devices);
+        let has_sbd = devices.filter(|device| !device.is_disabled()).any(Device::is_sbd);
         let (fencer, node) = (fencer.clone(), node.to_owned());
         async move {
             let Some((wait, mut cancel_rx)) = race else { return Some(CONFIGURED_DELAY) };

@@ -128,10 +128,14 @@ impl TestCluster {
     }
 
     pub fn wait_until_all_nodes_joined(&self) {
+        self.wait_until_nodes_joined(NODE_COUNT);
+    }
+
+    pub fn wait_until_nodes_joined(&self, count: usize) {
         let all_joined = || {
             let state = self.query_node_state(0)?;
             let members = state["members"].as_array()?.len();
-            (state["quorate"] == true && members == NODE_COUNT).then_some(())
+            (state["quorate"] == true && members == count).then_some(())
         };
         poll_until(WAIT_TIMEOUT, all_joined)
             .unwrap_or_else(|| panic!("no ring\n{}", self.format_diagnostics()));

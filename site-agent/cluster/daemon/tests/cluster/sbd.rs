@@ -19,21 +19,30 @@ const DUMMY_AGENT_PATH: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 
 /// Configures a dummy service, and returns once every node has published its watchdog timeout.
 fn start_sbd_site(disk: Option<&Path>) -> TestCluster {
-    start_sbd_site_with_fence_disk(disk, disk)
+    start_sbd_site_with_fence_disk(NODE_COUNT, disk, disk)
 }
 
-/// The nodes use `disk`, while the fence device is configured with `device_disk`.
-fn start_sbd_site_with_fence_disk(disk: Option<&Path>, device_disk: Option<&Path>) -> TestCluster {
+/// The nodes use `disk`, while the fence device is configured with `device_disk`. A site of two
+/// nodes has `two-node`, and the third machine stays alone.
+fn start_sbd_site_with_fence_disk(
+    node_count: usize,
+    disk: Option<&Path>,
+    device_disk: Option<&Path>,
+) -> TestCluster {
     let agent = Programs::locate().unwrap().path("fence_tierce_sbd").unwrap();
     let cluster = TestCluster::with_settings(0, |n, dir, key| {
-        let mut settings = tierce_rig::cluster::node_settings(n, 0..NODE_COUNT, dir, key);
+        if n >= node_count {
+            return tierce_rig::cluster::node_settings(n, n..n + 1, dir, key);
+        }
+        let mut settings = tierce_rig::cluster::node_settings(n, 0..node_count, dir, key);
+        settings.two_node = node_count == 2;
         settings.fence_agent_dir = agent.parent().map(Path::to_owned);
         settings.guard.last_resort = GuardMode::On(LastResortSpec::Record(dir.join("record")));
         settings.guard.margin_ms = 4_000;
         settings.guard.sbd_disks = Some(disk.into_iter().map(Path::to_owned).collect());
         settings
     });
-    cluster.wait_until_all_nodes_joined();
+    cluster.wait_until_nodes_joined(node_count);
     cluster.edit_cib(0, |doc| {
         let configuration = doc.root().child("configuration").unwrap();
         let resources = configuration.child("resources").unwrap().node_id();
@@ -49,7 +58,7 @@ fn start_sbd_site_with_fence_disk(disk: Option<&Path>, device_disk: Option<&Path
         add_primitive(doc, resources, ("web", ["ocf", "heartbeat", "Dummy"]), &[], &[]);
     });
     let watchdogs_published = || {
-        (cluster.call_node_cli(0, &["cib"])?.matches("watchdog-ms=").count() == NODE_COUNT)
+        (cluster.call_node_cli(0, &["cib"])?.matches("watchdog-ms=").count() == node_count)
             .then_some(())
     };
     poll_until(WAIT_TIMEOUT, watchdogs_published)
@@ -135,6 +144,35 @@ fn frozen_node_resets_on_poison_pill_but_clean_shutdown_does_not() {
 }
 
 #[test]
+fn cut_between_two_nodes_with_a_disk_resets_only_the_idle_one() {
+    if !has_prerequisites(&[DUMMY_AGENT_PATH, "/sbin/losetup"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SharedDisk::new(&dir.path().join("disk"), 512).unwrap();
+    admin::initialize_disk(&mut Disk::new(disk.device_path()), Duration::from_secs(4)).unwrap();
+    let path = Some(disk.device_path());
+    let cluster = start_sbd_site_with_fence_disk(2, path, path);
+    let (host, _) = wait_for_service(&cluster, |_| true);
+    std::thread::sleep(Duration::from_secs(4)); // Both nodes learn for certain which one serves.
+    let idle = 1 - host;
+    let mut cut = std::process::Command::new("ip");
+    cut.args(["route", "add", "blackhole", &tierce_rig::cluster::BmcCluster::node_name(host)]);
+    cluster.machines.nodes[idle].lock_machine().run(cut).unwrap();
+    poll_until(WAIT_TIMEOUT, || has_recorded_reset(&cluster, idle).then_some(()))
+        .unwrap_or_else(|| panic!("no reset\n{}", cluster.format_diagnostics()));
+    cluster.machines.nodes[idle].lock_machine().power_off();
+    let history = || query_fencing_history(&control_socket_path(&cluster, host)).ok();
+    poll_until(WAIT_TIMEOUT, || history()?.into_iter().find(|fencing| fencing.is_proven_dead))
+        .unwrap_or_else(|| panic!("no proof\n{}", cluster.format_diagnostics()));
+    assert!(
+        !has_recorded_reset(&cluster, host) && nodes_running_service(&cluster) == [host],
+        "{}",
+        cluster.format_diagnostics()
+    );
+}
+
+#[test]
 fn fence_device_on_cloned_disk_is_reported_and_cannot_prove_node_dead() {
     if !has_prerequisites(&[DUMMY_AGENT_PATH, "/sbin/losetup"]) {
         return;
@@ -145,8 +183,11 @@ fn fence_device_on_cloned_disk_is_reported_and_cannot_prove_node_dead() {
         admin::initialize_disk(&mut Disk::new(disk.device_path()), Duration::from_secs(4)).unwrap();
         disk
     });
-    let cluster =
-        start_sbd_site_with_fence_disk(Some(disk.device_path()), Some(copy.device_path()));
+    let cluster = start_sbd_site_with_fence_disk(
+        NODE_COUNT,
+        Some(disk.device_path()),
+        Some(copy.device_path()),
+    );
     std::fs::write(copy.device_path(), std::fs::read(disk.device_path()).unwrap()).unwrap();
     let (host, _) = wait_for_service(&cluster, |_| true);
     let (other, node) = ((host + 1) % NODE_COUNT, tierce_rig::cluster::BmcCluster::node_name(host));

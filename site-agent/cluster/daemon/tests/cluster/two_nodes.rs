@@ -1,8 +1,11 @@
 //! Two sites of two nodes, with the token timeout that the profile `lan` gives.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use tierce_cluster::commands::run_pacemaker_command;
+use tierce_cluster::control::query_fencing_history;
+use tierce_coordinator::limits::BOOT_GRACE_PERIOD;
 use tierce_rig::sites::{ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig};
 
 use super::harness::has_prerequisites;
@@ -100,4 +103,47 @@ fn two_node_cut_spares_the_serving_node_and_a_lone_node_starts_after_confirm_off
         run_tierce_cli(&sites, host, &format!("nodes confirm-off {idle_name} --note looked")).ok()
     });
     wait_until(&sites, "the lone node acts for its site", || sites.find_active_agent(0));
+}
+
+#[test]
+fn tie_stops_fencing_after_the_configured_number_of_attempts() {
+    if !has_prerequisites(&[]) {
+        return;
+    }
+    let (sites, host, idle) = start_pairs(false);
+    let socket = sites.bmc(host).lock_machine().path_seen_from_host("/run/tierce/site.sock");
+    let socket = &socket.unwrap();
+    let limit = ["-n", "stonith-max-attempts", "-v", "1"].map(str::to_owned);
+    run_pacemaker_command("crm_attribute", &limit, socket).unwrap();
+    let timeouts = "pcmk_off_timeout=1s pcmk_reboot_timeout=1s";
+    run_tierce_cli(&sites, host, &format!("cluster set power-{idle} {timeouts}")).unwrap();
+    let attempts = || query_fencing_history(socket).unwrap().len();
+    sites.bmc(idle).set_ignore_power_commands(true);
+    sites.net().isolate(ARBITRATOR_INDEX);
+    sites.net().isolate(idle);
+    let cut_at = Instant::now();
+    wait_until(&sites, "the first attempt has failed", || (attempts() > 0).then_some(()));
+    sleep(cut_at.elapsed()); // A second attempt would take less than the first one.
+    assert_eq!(attempts(), 1, "{}", sites.log_tails());
+}
+
+#[test]
+#[ignore = "waits for the boot grace period"]
+fn lone_node_fences_its_unseen_peer_after_the_grace_period() {
+    if !has_prerequisites(&[]) {
+        return;
+    }
+    let (sites, host, idle) = start_pairs(false);
+    for n in [host, idle] {
+        sites.bmc(n).power_off().unwrap();
+    }
+    std::fs::remove_file(sites.machine_file_path(host, "booted")).unwrap(); // Skips the boot delay.
+    for n in [host, idle] {
+        sites.power_on(n).unwrap(); // The other machine hangs in its boot.
+    }
+    sleep(BOOT_GRACE_PERIOD);
+    assert!(sites.find_active_agent(0).is_none(), "{}", sites.log_tails());
+    assert_eq!(sites.bmc(idle).ipmi_power_off_count(), 0, "{}", sites.log_tails());
+    wait_until(&sites, "the lone node acts for its site", || sites.find_active_agent(0));
+    assert_eq!(sites.bmc(idle).ipmi_power_off_count(), 1, "{}", sites.log_tails());
 }

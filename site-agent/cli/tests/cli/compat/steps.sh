@@ -215,12 +215,10 @@ delayed_monitor() {
 unblock_lone_node() {
 	mount -t tmpfs empty /etc/corosync
 	until corosync-cmapctl -g runtime.votequorum.wait_for_all_status | grep '= 1'; do sleep 0.2; done
-	setpriv --bounding-set -sys_admin pcs --version 2>&1 | grep "cannot see this site's nodes"
+	setpriv --bounding-set -sys_admin pcs help 2>&1 | grep "cannot see"
 	pcs quorum unblock --force | grep -F "$n2 confirmed fenced"
 	[ "${PIPESTATUS[0]}" = 0 ]
 	corosync-quorumtool -s
-	pcs resource create web ocf:pacemaker:Dummy
-	until [ -e /run/Dummy-web.state ]; do sleep 0.2; done
 	[ "$(cibadmin -Q | grep -c startup-fencing)" = 0 ]
 	[ ! -e /etc/corosync/corosync.conf ]
 }

@@ -43,15 +43,16 @@ on | diag) touch "$nodename.$action" ;;
 esac
 "#;
 
+/// The cluster is asymmetric, so that no node starts or monitors the fence device.
 const INITIAL_CIB: &str = concat!(
     r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="9" num_updates="0">"#,
     r#"
 <configuration><crm_config><cluster_property_set id="o">
 <nvpair id="o1" name="startup-fencing" value="false"/>
+<nvpair id="o3" name="symmetric-cluster" value="false"/>
 <nvpair id="o2" name="stonith-timeout" value="10min"/></cluster_property_set></crm_config><nodes/>
 <resources><primitive id="bmc" class="stonith" type="fence_guest"><instance_attributes id="p">
 <nvpair id="p1" name="pcmk_host_list" value="n1 n2"/></instance_attributes>
-<meta_attributes id="m"><nvpair id="m1" name="target-role" value="Stopped"/></meta_attributes>
 </primitive></resources><constraints/></configuration><status/></cib>"#,
 );
 

@@ -1,6 +1,8 @@
 //! Serves diagnostic reports, invitations and joins while the agent is on standby and runs no
 //! member.
 
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -13,6 +15,8 @@ use crate::keys::KeyKeeper;
 use crate::report;
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Listens on the address that the member will use once this agent is active. The listener has its
 /// own thread and runtime, so dropping it ends all its tasks and frees the address.
@@ -70,6 +74,16 @@ async fn bind_with_retries(config: &Config) -> Link {
         has_warned = true;
         tokio::time::sleep(BIND_RETRY_INTERVAL).await;
     }
+}
+
+/// A blocking task or a child process may keep the socket of a dropped listener open for a moment.
+pub(super) async fn wait_until_address_is_free(address: SocketAddr) {
+    let wait = async {
+        while UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+            tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(ADDRESS_RELEASE_TIMEOUT, wait).await;
 }
 
 impl Drop for StandbyListener {

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::report_listener::StandbyListener;
+use super::report_listener::{StandbyListener, wait_until_address_is_free};
 use super::startup::{StartError, bind_metrics, notify_systemd, notify_systemd_watchdog};
 use super::uplink::{CUT_OFF_REASON, UplinkMonitor};
 use super::{ExitAction, SignalAction, SignalListener, site_file};
@@ -106,6 +106,9 @@ pub(super) async fn stand_by_until_activated(
         }
     };
     standby.stop().await;
+    if activation.is_continue() {
+        wait_until_address_is_free(config.listen_address()).await;
+    }
     Ok(activation)
 }
 

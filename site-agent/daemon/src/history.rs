@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tierce_api::control::{DecisionView, HolderChange};
@@ -121,7 +121,7 @@ impl History {
             .name("history".to_owned())
             .spawn(move || {
                 tierce_sys::priority::prefer_current_thread();
-                run_writer(&writer_index, &queue);
+                run_writer(&writer_index, &queue, HISTORY_SYNC_INTERVAL);
             })
             .map_err(HistoryError::Thread)?;
         Ok(Self {
@@ -242,14 +242,18 @@ impl HistoryReader {
     }
 }
 
-fn run_writer(index: &HistoryIndex, queue: &mpsc::Receiver<WriterCommand>) {
+fn run_writer(
+    index: &HistoryIndex,
+    queue: &mpsc::Receiver<WriterCommand>,
+    sync_interval: Duration,
+) {
     let mut synced_at = Instant::now();
     let (mut dirty, mut has_new_rows) = (false, false);
     // A busy database causes several entries without rows in each second. Only the last one before
     // a sync is written, because replaying such an entry changes nothing.
     let mut unwritten_index = None;
     loop {
-        let command = queue.recv_timeout(HISTORY_SYNC_INTERVAL);
+        let command = queue.recv_timeout(sync_interval);
         let is_closing =
             matches!(command, Ok(WriterCommand::Close) | Err(mpsc::RecvTimeoutError::Disconnected));
         let written = match command {
@@ -277,7 +281,7 @@ fn run_writer(index: &HistoryIndex, queue: &mpsc::Receiver<WriterCommand>) {
             let _ = write_pending_index(index, &mut unwritten_index);
             return;
         }
-        if dirty && synced_at.elapsed() >= HISTORY_SYNC_INTERVAL {
+        if dirty && synced_at.elapsed() >= sync_interval {
             (synced_at, dirty) = (Instant::now(), false);
             let result = write_pending_index(index, &mut unwritten_index).and_then(|()| {
                 if std::mem::take(&mut has_new_rows) {
@@ -558,6 +562,38 @@ mod tests {
         let holders: Vec<_> =
             stored.into_iter().map(|row| row.into_view(9).unwrap().holder_change).collect();
         assert_eq!(holders, expected);
+    }
+
+    #[test]
+    fn writer_deletes_only_the_oldest_rows_at_each_limit() {
+        use tierce_history::limits::{MAX_ROWS, MAX_TOTAL_ROW_BYTES};
+        const NAME_BYTES: usize = 32 * 1024;
+        // Each case writes 100 entries, which are just beyond one limit and far below the other.
+        let long_name = "x".repeat(NAME_BYTES);
+        for (rows, name) in
+            [(MAX_ROWS / 100, "x"), (MAX_TOTAL_ROW_BYTES / NAME_BYTES / 100 + 1, &*long_name)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let entry = |i| {
+                let mut entry: Vec<_> = (0..rows).map(|_| ticket_created_row(i, name)).collect();
+                entry.push(ticket_created_row(i, &format!("entry{i}")));
+                entry
+            };
+            let history = History::open(dir.path()).unwrap();
+            let index = history.reader().database.unwrap();
+            (1..100).for_each(|i| write_entry_rows(&index, i, &entry(i)).unwrap());
+            let (commands, queue) = mpsc::channel();
+            commands.send(WriterCommand::InsertEntry { index: 100, rows: entry(100) }).unwrap();
+            drop(commands);
+            run_writer(&index, &queue, Duration::ZERO);
+            let has_entry = |i: u64| {
+                let ticket = format!("entry{i}");
+                !history.reader().newest_decisions(Some(&ticket), 1).unwrap().is_empty()
+            };
+            assert_eq!([10, 20, 100].map(has_entry), [false, true, true]);
+            assert_eq!(index.last_applied_index().unwrap(), 100);
+            history.close();
+        }
     }
 
     #[test]

@@ -97,6 +97,29 @@ mod tests {
     }
 
     #[test]
+    fn rewind_and_seed_wait_at_the_limit_of_entries_in_all_places() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, link) = (dir.path().join("disk/db"), dir.path().join("db"));
+        let save_log = |n| fs::create_dir_all(store.join(format!("tierce/saved-1-{n}"))).unwrap();
+        (3..MAX_SAVED_ENTRIES).for_each(save_log);
+        std::os::unix::fs::symlink(&store, &link).unwrap();
+        let whole = [&store, &link].map(|path| path.with_extension("saved-20260101T000000Z"));
+        for path in &whole {
+            fs::create_dir(path).unwrap();
+        }
+        fs::File::open(&whole[1]).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let check = |is_seed| check_limits(&list_saved(&link), u64::MAX, is_seed);
+        check(false).unwrap();
+        save_log(0);
+        for is_seed in [false, true] {
+            let refusal = check(is_seed).unwrap_err().to_string();
+            assert!(refusal.starts_with("1000 saved") && !refusal.contains("disk/"), "{refusal}");
+        }
+        fs::remove_dir(&whole[1]).unwrap();
+        check(false).unwrap();
+    }
+
+    #[test]
     fn saved_logs_take_at_most_a_quarter_of_the_file_system() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["tierce/saved-1-5", "tierce/saved-2-9"] {

@@ -84,6 +84,7 @@ mod status;
 mod tickets;
 mod top;
 mod trace;
+mod trail;
 mod web;
 
 use std::ffi::OsString;
@@ -131,8 +132,14 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             remedy!("-o table or -o json; a drill's --report DIR writes all formats"),
         ));
     }
+    let local_action = trail::local_action(&cli.command);
     match dispatch(&ctx, cli.command, &args) {
-        Ok(exit) => exit.into(),
+        Ok(exit) => {
+            if let (Exit::Ok, Some(action)) = (&exit, local_action) {
+                trail::record(action);
+            }
+            exit.into()
+        }
         Err(failure) => ctx.out.report_failure(&failure),
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
-use tierce_config::Config;
+use tierce_config::{Config, NODE_SOCKET_NAME};
 use tierce_output::client::{CONFIG_ENV_VAR, Client, DEFAULT_AGENT_SOCKET};
 use tierce_remedy::{Remedy, remedy};
 
@@ -17,10 +17,19 @@ pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/tierce/agent.toml";
 /// socket gets the agent's read-only one.
 pub(crate) fn daemon_client(ctx: &CliContext) -> Client {
     let socket = ctx.globals.socket.clone().unwrap_or_else(default_socket_path);
-    let status_socket = Config::status_socket_for(&socket);
-    let is_reader =
-        access(&socket, AccessFlags::W_OK) == Err(Errno::EACCES) && status_socket.exists();
-    Client::new(ctx, if is_reader { status_socket } else { socket })
+    Client::new(ctx, reader_socket_for(&socket).unwrap_or(socket))
+}
+
+/// Returns the agent's read-only socket for the site's nodes, if this user has to use that.
+pub(crate) fn reader_node_socket(ctx: &CliContext) -> Option<PathBuf> {
+    let socket = ctx.globals.socket.clone().unwrap_or_else(default_socket_path);
+    Some(reader_socket_for(&socket)?.with_file_name(NODE_SOCKET_NAME)).filter(|path| path.exists())
+}
+
+fn reader_socket_for(socket: &Path) -> Option<PathBuf> {
+    let status_socket = Config::status_socket_for(socket);
+    (access(socket, AccessFlags::W_OK) == Err(Errno::EACCES) && status_socket.exists())
+        .then_some(status_socket)
 }
 
 /// Returns the path of agent.toml. The environment variable named by `CONFIG_ENV_VAR` overrides it,

@@ -124,6 +124,27 @@ struct RotateArgs {
     addresses: Vec<String>,
 }
 
+impl PkiArgs {
+    /// Names the change for the audit trail, unless the agent makes and records it.
+    pub(crate) fn local_action(&self) -> Option<String> {
+        Some(match self.command.as_ref()? {
+            PkiCommand::Init { tenant, .. } => format!("pki init {tenant}"),
+            PkiCommand::Issue { name, role, .. } => format!("pki issue {name} as {role}"),
+            PkiCommand::NewRingKey { .. } => "pki new-ring-key".to_owned(),
+            PkiCommand::Rotate(RotateArgs { member_dir, dir, .. }) => {
+                match member_dir.as_ref().or(dir.as_ref()) {
+                    Some(dir) => format!("pki rotate {}", dir.display()),
+                    None => "pki rotate".to_owned(),
+                }
+            }
+            PkiCommand::Revoke { serial, name, .. } => {
+                format!("pki revoke {}", name.as_ref().or(serial.as_ref())?)
+            }
+            PkiCommand::NewAuthority => return None,
+        })
+    }
+}
+
 pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
     match (args.command, args.ca, args.dir) {
         (None, Some(ca), _) => list_certificates_and_invitations(ctx, &ca),

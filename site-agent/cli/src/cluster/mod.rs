@@ -13,11 +13,10 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use tierce_api::finding::{Finding, Severity};
-use tierce_cib::xml::{Document, Element};
 use tierce_cluster::NodeState;
 use tierce_cluster::commands::{CibEdit, MaintenanceScope, submit_edit};
-use tierce_cluster::control::query_node_state;
-use tierce_cluster::observation::findings_from_cib;
+use tierce_cluster::control::call_node;
+use tierce_cluster::overview::{ClusterOverview, ReadOverview};
 use tierce_cluster::view::NodeRole;
 use tierce_output::args::parse_duration;
 use tierce_remedy::Tierce;
@@ -29,7 +28,7 @@ use crate::node::{
     self, failure_from_control_error, print_success, refused_request_failure, run_pacemaker_command,
 };
 use crate::table::Tone;
-use crate::{CliContext, confirm, resource};
+use crate::{CliContext, confirm, local, resource};
 
 /// The arguments of `tierce cluster`.
 #[derive(Clone, Debug, Args)]
@@ -155,21 +154,17 @@ fn pacemaker_equivalent(command: Option<&ClusterCommand>) -> String {
 }
 
 pub(crate) fn run(ctx: &CliContext, args: &ClusterArgs) -> Result<Exit, Failure> {
+    if let (None, Some(socket)) = (&args.command, local::reader_node_socket(ctx)) {
+        let overview = call_node(&socket, ReadOverview);
+        return print_status(ctx, &overview.map_err(|e| failure_from_control_error(&e))?);
+    }
     let socket = &match &args.command {
         Some(ClusterCommand::Try(_)) => node::socket_path(ctx),
         other => node::require_node_socket(ctx, &pacemaker_equivalent(other.as_ref()))?,
     };
     let Some(command) = &args.command else {
-        let (state, cib) = (
-            query_node_state(socket).map_err(|e| failure_from_control_error(&e))?,
-            node::fetch_cib(socket)?,
-        );
-        return print_status(
-            ctx,
-            &state,
-            &run_pacemaker_command(socket, "crm_mon", &["-1"])?,
-            &cib,
-        );
+        let overview = ClusterOverview::read(socket, &node::fetch_cib(socket)?);
+        return print_status(ctx, &overview.map_err(|e| failure_from_control_error(&e))?);
     };
     let apply_edit =
         |request| submit_edit(socket, request).map_err(|reason| refused_request_failure(&reason));
@@ -270,46 +265,9 @@ fn set_ticket_or_maintenance(
     }
 }
 
-/// Describes the latest failure of each resource on each node since the last cleanup, one per line.
-fn describe_failed_actions(cib: &Document) -> Vec<String> {
-    let status = cib.root().child("status").into_iter();
-    let nodes = status.flat_map(|status| status.children_named("node_state"));
-    let mut lines = Vec::new();
-    for node in nodes {
-        let is_last_failure =
-            |e: &Element<'_>| e.id().is_some_and(|id| id.ends_with("_last_failure_0"));
-        for failed in node.descendants().filter(is_last_failure) {
-            let attr = |name| failed.attr(name).unwrap_or_default();
-            // `_last_failure_0` also records results that are not failures: a probe that found the
-            // resource running, and the degraded codes 190 and 191.
-            if matches!((attr("interval"), attr("rc-code")), ("0", "0" | "8") | (_, "190" | "191"))
-            {
-                continue;
-            }
-            let rsc = failed.id().and_then(|id| id.strip_suffix("_last_failure_0"));
-            let reason = match attr("exit-reason") {
-                "" => format!("it returned {}", attr("rc-code")),
-                reason => reason.to_owned(),
-            };
-            lines.push(format!(
-                "{} of {} on {}: {reason}",
-                attr("operation"),
-                rsc.unwrap_or_default(),
-                node.attr("uname").unwrap_or_default(),
-            ));
-        }
-    }
-    lines
-}
-
 /// Exits with `NO_QUORUM` if the node is not quorate.
-fn print_status(
-    ctx: &CliContext,
-    state: &NodeState,
-    crm_mon_output: &str,
-    cib: &Document,
-) -> Result<Exit, Failure> {
-    let failures = &describe_failed_actions(cib);
+fn print_status(ctx: &CliContext, overview: &ClusterOverview) -> Result<Exit, Failure> {
+    let ClusterOverview { state, text: crm_mon_output, failures, findings } = overview;
     let exit = if state.quorate { Exit::Ok } else { Exit::Unhealthy(codes::NO_QUORUM) };
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(
@@ -318,23 +276,23 @@ fn print_status(
         return Ok(exit);
     }
     if state.quorate && state.role != NodeRole::Joining {
-        ctx.out.print(&format_faults(cib, ctx.out.uses_colour()))?;
+        ctx.out.print(&format_faults(findings, ctx.out.uses_colour()))?;
     }
     ctx.out.print(&format_status(state, crm_mon_output, failures, ctx.out.uses_colour()))?;
     Ok(exit)
 }
 
 /// Each fault takes two lines: its description and its remedy.
-fn format_faults(cib: &Document, colour: bool) -> String {
+fn format_faults(findings: &[Finding], colour: bool) -> String {
     let mut text = String::new();
-    for Finding { severity, text: message, remedy: next, .. } in findings_from_cib(cib) {
-        let tone = if severity == Severity::Degraded { Tone::Warn } else { Tone::Bad };
+    for Finding { severity, text: message, remedy: next, .. } in findings {
+        let tone = if *severity == Severity::Degraded { Tone::Warn } else { Tone::Bad };
         let label = tone.colourize(severity.word(), colour);
         let _ = writeln!(
             text,
             "{label}: {}\nnext: {}",
-            escape_controls(&message),
-            escape_controls(&next)
+            escape_controls(message),
+            escape_controls(next)
         );
     }
     text
@@ -405,17 +363,6 @@ fn format_status(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn failed_actions_include_exit_reason_and_skip_probes() {
-        let cib = r#"<cib><status><node_state uname="n1"><lrm><lrm_resources><lrm_resource id="web">
-<lrm_rsc_op id="web_last_0" operation="stop" rc-code="0"/>
-<lrm_rsc_op id="web_last_failure_0" operation="start" rc-code="1" exit-reason="no disk"/>
-<lrm_rsc_op id="db_last_failure_0" operation="monitor" interval="0" rc-code="0"/>
-</lrm_resource></lrm_resources></lrm></node_state></status></cib>"#;
-        let cib = Document::parse(cib.to_owned()).unwrap();
-        assert_eq!(describe_failed_actions(&cib), ["start of web on n1: no disk"]);
-    }
 
     #[test]
     fn status_starts_with_quorum_state_and_next_step() {

@@ -1,9 +1,8 @@
 //! `tierce nodes`: which nodes are in the ring, why others are not, and which links work.
 
 use std::fmt::Write as _;
-use std::path::Path;
 
-use tierce_cluster::control::query_membership;
+use tierce_cluster::control::ControlError;
 use tierce_cluster::view::{MembershipView, NodeView, PathCondition, PathView};
 use tierce_remedy::Tierce;
 
@@ -15,8 +14,11 @@ use crate::node::failure_from_control_error;
 use crate::table::{Cell, Table, Tone};
 
 /// Prints the nodes of the ring. Without quorum, the exit code is `NO_QUORUM`.
-pub(super) fn show_membership(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
-    let view = query_membership(socket).map_err(|e| failure_from_control_error(&e))?;
+pub(super) fn show_membership(
+    ctx: &CliContext,
+    response: Result<MembershipView, ControlError>,
+) -> Result<Exit, Failure> {
+    let view = response.map_err(|e| failure_from_control_error(&e))?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&view)?;
     } else {

@@ -12,7 +12,8 @@ use tierce_cib::xml::Document;
 use tierce_cluster::commands::{CibEdit, submit_edit};
 use tierce_cluster::control::call_node;
 use tierce_cluster::findings;
-use tierce_cluster::request::ConfirmNodeDown;
+use tierce_cluster::overview::ReadMembership;
+use tierce_cluster::request::{ConfirmNodeDown, GetMembership};
 use tierce_remedy::{Tierce, remedy};
 
 use crate::CliContext;
@@ -88,8 +89,13 @@ fn pacemaker_equivalent(command: Option<&Command>) -> String {
 }
 
 pub(crate) fn run(ctx: &CliContext, args: &NodesArgs) -> Result<Exit, Failure> {
+    if let (None, Some(socket)) = (&args.command, local::reader_node_socket(ctx)) {
+        return membership::show_membership(ctx, call_node(&socket, ReadMembership));
+    }
     let socket = &node::require_node_socket(ctx, &pacemaker_equivalent(args.command.as_ref()))?;
-    let Some(command) = &args.command else { return membership::show_membership(ctx, socket) };
+    let Some(command) = &args.command else {
+        return membership::show_membership(ctx, call_node(socket, GetMembership));
+    };
     match command {
         Command::Standby { node } => {
             let (prompt, result) = standby_prompt_and_success_message(

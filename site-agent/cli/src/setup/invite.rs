@@ -34,7 +34,7 @@ used. A new invitation for a machine voids the one before.";
 #[command(after_help = INVITE_HELP)]
 pub(crate) struct InviteArgs {
     /// The name of a member or a node in agent.toml.
-    name: String,
+    pub(crate) name: String,
     /// How long the invitation is valid [default: 24h].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,

@@ -1,7 +1,9 @@
 //! Tests `init`, `invite` and `join`, and the agent's supervision of its node process, with real
 //! daemons on loopback.
 
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -9,8 +11,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::Pid;
 use tempfile::TempDir;
+use tierce_cluster::control::call_node;
+use tierce_cluster::request::GetCib;
 use tierce_rig::builder::{ClusterBuilder, MemberKind, Node, free_loopback_addresses};
-use tierce_tests::wait::wait_for;
+use tierce_tests::wait::{Wait, ok_if, wait_for};
 
 use super::loopback::WAIT_TIMEOUT;
 use super::support::{CommandOutput, run_program, workspace_program_path};
@@ -186,6 +190,45 @@ fn invitation_works_once_and_ring_key_stays_within_site() {
         let checked = machines.run_tierce(machine, &["config", "check"]).assert_success().stdout;
         assert!(!checked.contains("tierce join"), "{checked}");
     }
+}
+
+#[test]
+fn status_group_reads_nodes_and_cluster_and_changes_nothing() {
+    if !tierce_tests::skip::has_root_and_programs(&[]) {
+        return;
+    }
+    let mut machines = SimulatedMachines::new();
+    let file = String::from_utf8(machines.read_file("p1", "agent.toml")).unwrap();
+    std::fs::write(machines.path("p1", "agent.toml"), format!("status-group = 'daemon'\n{file}"))
+        .unwrap();
+    machines.run_tierce("p1", &["init"]).assert_success();
+    let _manager = machines.start_agent("p1");
+    // The build directory may be closed to other users.
+    let program = machines.path("p1", "tierce");
+    std::fs::copy(env!("CARGO_BIN_EXE_tierce"), &program).unwrap();
+    for dir in [machines.dir.path(), &machines.path("p1", "")] {
+        std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap();
+    }
+    let run_as = |gid: u32, args: &[&str]| {
+        let mut command = Command::new(&program);
+        command.arg("--socket").arg(machines.path("p1", "data/control.sock")).args(args);
+        CommandOutput::from_output(&command.uid(65_534).gid(gid).output().unwrap(), args)
+    };
+    let group = nix::unistd::Group::from_name("daemon").unwrap().unwrap().gid.as_raw();
+    for command in ["nodes", "cluster"] {
+        Wait::new("a reader sees what root sees", WAIT_TIMEOUT).until(|| {
+            let outputs = (run_as(group, &[command]), machines.run_tierce("p1", &[command]));
+            let first_line = |run: &CommandOutput| run.stdout.lines().next().map(str::to_owned);
+            ok_if(outputs, |(reader, root)| {
+                reader.stdout.contains("p1") && first_line(reader) == first_line(root)
+            })
+            .map_err(|outputs| format!("{outputs:#?}"))
+        });
+        assert_eq!(run_as(65_534, &[command]).stdout, "");
+    }
+    assert_ne!(run_as(group, &["--yes", "nodes", "standby", "p1"]).exit_code, 0);
+    let socket = machines.path("p1", "data-status/site.sock");
+    assert!(socket.exists() && call_node(&socket, GetCib).is_err());
 }
 
 #[test]

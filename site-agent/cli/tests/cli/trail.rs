@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 
 use nix::unistd::Group;
 use serde_json::{Value, json};
+use tierce_output::client::CONFIG_ENV_VAR;
 use tierce_tests::wait::{Wait, ok_if};
 
 use crate::loopback::{LoopbackCluster, WAIT_TIMEOUT, retry_until_success};
@@ -104,6 +105,35 @@ fn history_has_user_machine_note_and_values_of_each_change() {
     let table = run_tierce_at(&cluster.paris_socket, &["tickets", "history"]).stdout;
     assert!(table.contains("holder: paris -> rome; note: CHG-1"), "{table}");
     assert!(!table.contains("oslo") && !table.contains("hunter2"), "{table}");
+}
+
+#[test]
+fn history_has_invitations_and_changes_of_the_authority() {
+    let cluster = LoopbackCluster::start(TICKET, |_| {});
+    let run = |args: &str| {
+        let program = Path::new(env!("CARGO_BIN_EXE_tierce"));
+        let mut command = tierce(program, &cluster.paris_socket, args);
+        command.env(CONFIG_ENV_VAR, cluster.path("paris.toml")).env("TIERCE_NOTE", "CHG-2");
+        let output = command.output().unwrap();
+        (output.status.success(), all_output(&output))
+    };
+    assert!(!run("invite lima").0);
+    let [ca, key, dir] = ["ca", "new.key", "oslo"].map(|f| cluster.path(f).display().to_string());
+    for (args, action) in [
+        (format!("invite oslo --ca {ca} --role site --address 127.0.0.1:1"), "invite oslo"),
+        (format!("pki new-ring-key {key}"), "pki new-ring-key"),
+        (
+            format!("pki issue --name riga --ca {ca} --role site --dir {dir}"),
+            "pki issue riga as site",
+        ),
+    ] {
+        let (is_success, text) = run(&args);
+        assert!(is_success, "{args}: {text}");
+        let record = find_record(&cluster, action);
+        assert_eq!((&record["site"], &record["note"]), (&json!("paris"), &json!("CHG-2")));
+        assert_eq!(record["actor"]["uid"], nix::unistd::geteuid().as_raw());
+    }
+    assert!(!run("tickets history").1.contains("lima"));
 }
 
 #[test]

@@ -44,6 +44,7 @@ pub mod inventory;
 pub mod limits;
 pub mod metrics;
 pub mod observation;
+pub mod overview;
 pub mod repairs;
 pub mod request;
 mod request_record;

@@ -1,5 +1,5 @@
-//! The parts of the audit trail that the agent and the node process share: the identity of a
-//! client, and the directory in which records wait for the ledger.
+//! The parts of the audit trail that the agent, the node process and the command share: the
+//! identity of a client, and the directory in which records wait for the ledger.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use nix::unistd::{User, gethostname};
+use nix::unistd::{User, geteuid, gethostname};
 use tierce_api::control::{Actor, Caller, ChangeRecord};
 use tierce_sys::clock::unix_time;
 use tierce_sys::fs::AtomicWrite;
@@ -35,30 +35,47 @@ pub fn anonymous_actor(description: &str) -> Actor {
 pub async fn identify_caller(peer: UCred) -> Caller {
     // A client in another PID namespace has the process id 0, which `/proc` does not list.
     let process = PathBuf::from(format!("/proc/{}", peer.pid().unwrap_or(0)));
+    let numeric = numeric_caller(&process, peer.uid());
+    let caller = numeric.clone();
+    let lookup = spawn_blocking(move || add_names_and_note(caller, &process));
+    timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(Result::ok).unwrap_or(numeric)
+}
+
+/// Identifies the user of a command that makes its change without a daemon.
+pub fn identify_this_process() -> Caller {
+    let process = Path::new("/proc/self");
+    add_names_and_note(numeric_caller(process, geteuid().as_raw()), process)
+}
+
+fn numeric_caller(process: &Path, uid: u32) -> Caller {
     let login_uid = fs::read_to_string(process.join("loginuid")).ok();
     let login_uid = login_uid.and_then(|text| text.parse().ok()).filter(|uid| *uid != u32::MAX);
-    let user_id = login_uid.unwrap_or(peer.uid());
-    let actor = Actor { uid: Some(peer.uid()), login_uid, ..anonymous_actor(&user_id.to_string()) };
-    let numeric = Caller { actor, note: String::new() };
-    let mut caller = numeric.clone();
-    let lookup = spawn_blocking(move || {
-        let mut environment = Vec::new();
-        if let Ok(file) = File::open(process.join("environ")) {
-            let _ = file.take(MAX_ENVIRONMENT_BYTES).read_to_end(&mut environment);
-        }
-        let environment = String::from_utf8_lossy(&environment);
-        let variable = |name: &str| {
-            let mut entries = environment.split('\0');
-            entries.find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
-        };
-        caller.actor.claimed_user = variable("SUDO_USER");
-        caller.note = variable(NOTE_VARIABLE).unwrap_or_default();
-        if let Ok(Some(user)) = User::from_uid(user_id.into()) {
-            caller.actor.user = user.name;
-        }
-        caller
-    });
-    timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(Result::ok).unwrap_or(numeric)
+    let user = login_uid.unwrap_or(uid).to_string();
+    Caller {
+        actor: Actor { uid: Some(uid), login_uid, ..anonymous_actor(&user) },
+        note: String::new(),
+    }
+}
+
+/// May wait for a directory service.
+fn add_names_and_note(mut caller: Caller, process: &Path) -> Caller {
+    let mut environment = Vec::new();
+    if let Ok(file) = File::open(process.join("environ")) {
+        let _ = file.take(MAX_ENVIRONMENT_BYTES).read_to_end(&mut environment);
+    }
+    let environment = String::from_utf8_lossy(&environment);
+    let variable = |name: &str| {
+        let mut entries = environment.split('\0');
+        entries.find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+    };
+    caller.actor.claimed_user = variable("SUDO_USER");
+    caller.note = variable(NOTE_VARIABLE).unwrap_or_default();
+    if let Some(user_id) = caller.actor.login_uid.or(caller.actor.uid)
+        && let Ok(Some(user)) = User::from_uid(user_id.into())
+    {
+        caller.actor.user = user.name;
+    }
+    caller
 }
 
 /// Returns a confirmed record of the present time, without site, ticket or changes.
@@ -84,7 +101,10 @@ impl Spool {
         }
     }
 
-    fn try_store(&self, record: &ChangeRecord) -> io::Result<()> {
+    /// # Errors
+    ///
+    /// Fails if too many records wait, or the file cannot be written.
+    pub fn try_store(&self, record: &ChangeRecord) -> io::Result<()> {
         static SEQUENCE: AtomicU64 = AtomicU64::new(0);
         if self.list().len() >= MAX_SPOOLED_RECORDS {
             return Err(io::Error::other("too many records wait for the ledger"));

@@ -367,7 +367,7 @@ fn redact_parameter(name: &str, value: &str, redactor: &mut Redactor) -> String 
 /// Returns the redacted CIB, without comments and text nodes. Parameter digests are removed too,
 /// because they expose a short password to brute force. The scheduler can still read such a CIB,
 /// and treats all parameters as unchanged.
-pub(super) fn redact_cib(text: &str, redactor: &mut Redactor) -> String {
+pub(crate) fn redact_cib(text: &str, redactor: &mut Redactor) -> String {
     let start = text.find("<cib").unwrap_or_default();
     let cib = match Document::parse(&text[start..]) {
         Ok(cib) => cib,

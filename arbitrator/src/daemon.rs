@@ -121,6 +121,8 @@ impl StartupResources {
         let metrics = args.metrics.map(bind_metrics_listener).transpose()?;
         let recorder_dir = prepare_flight_recorder_dir(run_as_user.as_ref());
         let proc_status = ProcStatusFile::open();
+        // The sandbox hides /sys.
+        tierce_member::MachineIdentity::local();
         let mut hardening_steps = vec![set_no_new_privs()];
         let dir = recorder_dir.as_ref().ok();
         let volatile = dir.is_some_and(|dir| tierce_trace::is_on_tmpfs(dir));

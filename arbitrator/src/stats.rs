@@ -11,7 +11,7 @@ use tierce_link::memory::{MemoryAccount, MeteredAllocator};
 use tierce_link::{Tenant, TenantCountersSnapshot};
 use tierce_member::{MemberCountersSnapshot, MemberHandle};
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::member::{Member, Participation};
+use tierce_ticket::member::{Alarm, Member, Participation};
 use tierce_ticket::registry::{Registry, Ticket};
 use tokio::time::timeout;
 
@@ -117,6 +117,7 @@ impl TenantSnapshotCache {
 
 struct MemberStatus {
     participation: Participation,
+    lacks_confirmations_after_move: bool,
     stalled_disks: Vec<MemberName>,
     is_local_disk_stalled: bool,
     is_quorate: bool,
@@ -144,6 +145,7 @@ async fn query_member_status(member: &MemberHandle) -> Option<MemberStatus> {
         let quorate = is_quorate(m);
         MemberStatus {
             participation: m.participation().clone(),
+            lacks_confirmations_after_move: m.lacks_confirmations_after_move(),
             is_quorate: quorate,
             stalled_disks: m.stalled_disks(now),
             is_local_disk_stalled: m.disk_stall(now).is_some(),
@@ -261,6 +263,10 @@ fn merge_member_status(
         Participation::NoCluster => {
             snapshot.phase = Phase::Waiting;
             parts.push("the cluster is not founded yet: all planned members must be up".to_owned());
+        }
+        Participation::ConfirmingStore if status.lacks_confirmations_after_move => {
+            snapshot.phase = Phase::Waiting;
+            parts.push(Alarm::StoreOnOtherMachine.to_string());
         }
         Participation::ConfirmingStore => {
             snapshot.phase = Phase::Waiting;

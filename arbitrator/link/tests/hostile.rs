@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use bytes::Bytes;
-use tierce_link::{DisconnectReason, LinkEvent, Refusal, RefusedBy, Role};
+use tierce_link::{DisconnectReason, LinkEvent, Placement, Refusal, RefusedBy, Role};
 use tierce_tests::random::Random;
 use tokio::time::sleep;
 
@@ -88,12 +88,40 @@ async fn connect_site_without_hello(
 
 /// Hand-encoded in version 1 of the wire format.
 fn encode_hello() -> Vec<u8> {
+    encode_hello_of_dial(1, Placement::Movable)
+}
+
+fn encode_hello_of_dial(dial_seq: u64, placement: Placement) -> Vec<u8> {
     let mut hello = 44u32.to_be_bytes().to_vec();
     hello.extend(b"TRCE");
-    for field in [77u64, 1, 0, 0, 0] {
+    for field in [77, dial_seq, 0, 0, placement as u64] {
         hello.extend(field.to_be_bytes());
     }
     hello
+}
+
+/// A copy of a running machine has the same process id as the original, and continues its dials.
+#[tokio::test]
+async fn copy_of_a_process_is_refused_only_while_the_original_answers() {
+    let fixture = TenantFixture::new("acme");
+    let mut arb = fixture.start_arbitrator("arb");
+    let (address, site) = (arb.addr(), fixture.identity(Role::Site, "north"));
+    let (dir, sni) = (fixture.issue_credentials(Role::Site, "north"), fixture.tenant.to_sni());
+    let dial = async |dial_seq| {
+        let (endpoint, conn) =
+            connect_raw_client(address, &sni, &dir, Some(&dir), b"tierce/1").await;
+        let conn = conn.unwrap();
+        let mut stream = conn.open_uni().await.unwrap();
+        stream.write_all(&encode_hello_of_dial(dial_seq, Placement::Fixed)).await.unwrap();
+        (endpoint, conn, stream)
+    };
+    let original = dial(1).await;
+    arb.wait_for_peer_up(&site).await;
+    let _copy = dial(2).await;
+    arb.wait_for_refusal(Refusal::ClonedMachine, RefusedBy::Local).await;
+    original.1.close(0u32.into(), b"");
+    let _redial = dial(3).await;
+    arb.wait_for_peer_up(&site).await;
 }
 
 #[tokio::test]

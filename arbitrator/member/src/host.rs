@@ -23,7 +23,7 @@ use tierce_sys::priority::PriorityRuntime;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::{DurableState, InconsistentJournal, MemberRecord, StoreProgress};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, StoreId};
-use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings};
+use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings, StoreOrigin};
 use tierce_ticket::time::HolderTime;
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
@@ -33,6 +33,7 @@ use crate::clocks;
 use crate::disk_probe::{DiskMonitor, DiskProbe};
 use crate::journal::{Journal, JournalCompletionReceiver, SiteJournal};
 use crate::key::SigningKey;
+use crate::machine::MachineRecord;
 use crate::task::{self, MemberEvent, MemberHandle, MemberTask, TaskInput};
 
 /// Shared by all members. The memory is allocated up front, 56 bytes per entry.
@@ -257,7 +258,15 @@ impl Host {
         }
         let store_counters =
             StoreProgress { open_count: recovered.incarnation, record_count: store_seq };
+        let has_moved = MachineRecord::beside(&options.store_dir).detect_move();
+        let origin = match marked_seq {
+            None if has_moved => StoreOrigin::OtherMachine,
+            // Without a tmpfs, a boot looks like a restart, whose services must not wait.
+            None if marker.is_some() => StoreOrigin::EarlierBoot,
+            _ => StoreOrigin::SameBoot,
+        };
         let journal_info = OpenedJournalInfo {
+            origin,
             store_id: recovered.store_id.0,
             store_counters,
             is_rollback_ruled_out: marked_seq.is_some(),
@@ -305,13 +314,22 @@ impl Host {
             store_id: store,
             store_counters: age,
             is_rollback_ruled_out: is_complete,
+            is_cold_start,
             records,
             request_tx: writes,
             write_ack_rx: acks,
         } = journal;
+        let origin = if !is_cold_start {
+            StoreOrigin::SameBoot
+        } else if MachineRecord::beside(&options.store_dir).detect_move() {
+            StoreOrigin::OtherMachine
+        } else {
+            StoreOrigin::EarlierBoot
+        };
         let (mut member, key) = restore_member(
             options,
             OpenedJournalInfo {
+                origin,
                 store_id: store,
                 store_counters: age,
                 is_rollback_ruled_out: is_complete,
@@ -403,7 +421,7 @@ impl Host {
             self.link.clone(),
             journal,
             DiskProbe::new(self.disk_monitor.clone()),
-            &options.peers,
+            options,
         );
         let (inputs_route, completions_route) =
             (self.input_senders_by_tenant.clone(), self.completion_senders_by_store.clone());
@@ -553,6 +571,7 @@ struct OpenedJournalInfo {
     store_id: [u8; 16],
     store_counters: StoreProgress,
     is_rollback_ruled_out: bool,
+    origin: StoreOrigin,
 }
 
 fn restore_member(
@@ -584,6 +603,7 @@ fn restore_member(
         store: StoreId(journal_info.store_id),
         store_age: journal_info.store_counters,
         store_known_intact: journal_info.is_rollback_ruled_out,
+        store_origin: journal_info.origin,
         incarnation: Incarnation(incarnation),
         seed: u64::from_le_bytes(seed),
         config_digest: options.shared_settings_digest,

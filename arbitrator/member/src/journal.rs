@@ -17,6 +17,8 @@ pub struct SiteJournal {
     pub store_counters: StoreProgress,
     /// True only if the journal is certain not to have been rolled back to an older copy (R5c).
     pub is_rollback_ruled_out: bool,
+    /// True if no node knows of an earlier process of this member, or of its lease (R5e).
+    pub is_cold_start: bool,
     /// The last checkpoint, followed by all later records.
     pub records: Vec<OwnedRecord>,
     pub request_tx: mpsc::Sender<SiteJournalRequest>,
@@ -152,8 +154,8 @@ impl Journal {
     /// members to confirm it. A disk journal writes `seq` to its boot marker; a site journal is
     /// sent `MarkNotRolledBack` once.
     ///
-    /// Call this before any message tells a peer about record `seq`. Call it only while the member
-    /// is `Participation::Active`, because only then is a rollback ruled out.
+    /// Call this before any message tells a peer about record `seq`. Call it only once
+    /// `Member::is_store_verified` holds.
     pub(crate) fn mark_not_rolled_back(&mut self, seq: u64) {
         match self {
             Self::Disk { boot_marker: marker, .. } => {

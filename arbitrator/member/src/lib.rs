@@ -23,6 +23,7 @@ mod disk_probe;
 mod host;
 mod journal;
 mod key;
+mod machine;
 mod task;
 
 pub use clocks::now;
@@ -31,6 +32,7 @@ pub use host::{
 };
 pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
+pub use machine::{MachineIdentity, MachineRecord};
 pub use task::diagnostics::{EchoResponse, JournalInfo, MAX_DESCRIPTION_BYTES};
 pub use task::links::{PeerConnectivity, connection_timers};
 pub use task::{

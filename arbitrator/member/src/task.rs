@@ -21,7 +21,7 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::holder::HolderCommand;
 use tierce_ticket::ids::{LogIndex, MemberName, PersistId, RequestId, SessionId};
 use tierce_ticket::ledger::Ledger;
-use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
+use tierce_ticket::member::{Alarm, Effect, Input, Member, StoreOrigin};
 use tierce_ticket::message::{Envelope, Lane, Message};
 use tierce_ticket::registry::RegistryEvent;
 use tierce_ticket::time::ClockReadings;
@@ -30,9 +30,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::clocks;
 use crate::disk_probe::DiskProbe;
-use crate::host::ConfiguredPeer;
+use crate::host::{ConfiguredPeer, MemberOptions};
 use crate::journal::Journal;
 use crate::key::SigningKey;
+use crate::machine::MachineRecord;
 
 /// Limits the journal writes that one member has submitted and that are not yet durable. Further
 /// writes are queued, and the core limits their number.
@@ -279,6 +280,7 @@ pub(crate) struct MemberTask {
     queued_writes: VecDeque<writes::QueuedWrite>,
     deferred_messages: VecDeque<writes::DeferredMessage>,
     disk_probe: DiskProbe,
+    outdated_machine_record: Option<MachineRecord>,
     fatal_error: Option<String>,
     key_list_tx: Option<tokio::sync::watch::Sender<Vec<u8>>>,
     diagnostics: diagnostics::DiagnosticState,
@@ -291,8 +293,9 @@ impl MemberTask {
         link: Link,
         journal: Journal,
         disk_probe: DiskProbe,
-        peers: &[ConfiguredPeer],
+        options: &MemberOptions,
     ) -> (Self, mpsc::Receiver<MemberEvent>, Arc<MemberCounters>) {
+        let has_moved = member.settings().store_origin == StoreOrigin::OtherMachine;
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let counters = Arc::new(MemberCounters::default());
         let mut task = Self {
@@ -315,11 +318,12 @@ impl MemberTask {
             queued_writes: VecDeque::new(),
             deferred_messages: VecDeque::new(),
             disk_probe,
+            outdated_machine_record: has_moved.then(|| MachineRecord::beside(&options.store_dir)),
             fatal_error: None,
             key_list_tx: None,
             diagnostics: diagnostics::DiagnosticState::default(),
         };
-        task.set_configured_peers(peers.to_vec());
+        task.set_configured_peers(options.peers.clone());
         (task, receiver, counters)
     }
 
@@ -338,11 +342,14 @@ impl MemberTask {
     }
 
     /// Must run before any message tells a peer about newly durable records, so that the boot
-    /// marker never lags behind what peers know. Only an active member may be marked, because any
-    /// other member's store might be a rolled-back copy.
+    /// marker never lags behind what peers know. Only a verified store may be marked, because any
+    /// other might be a rolled-back copy or a clone.
     fn mark_not_rolled_back_if_active(&mut self) {
-        if *self.member.participation() == Participation::Active {
+        if self.member.is_store_verified() {
             self.journal.mark_not_rolled_back(self.member.durable_record_count());
+            if let Some(record) = self.outdated_machine_record.take() {
+                tokio::task::spawn_blocking(move || record.accept_move());
+            }
         }
     }
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tierce_link::{Ca, Name, QuicLinkSettings, Refusal, Role as LinkRole, Tenant, TenantQuota};
 use tierce_member::{
-    ConfiguredPeer, Host, HostError, HostOptions, MemberEvent, MemberHandle, MemberOptions,
-    connection_timers,
+    ConfiguredPeer, Host, HostError, HostOptions, MachineIdentity, MemberEvent, MemberHandle,
+    MemberOptions, connection_timers,
 };
 use tierce_tests::wait::{Wait, wait_for_async};
 use tierce_ticket::command::{Command, CommandOutcome};
@@ -288,6 +288,46 @@ async fn restored_store_is_refused_by_boot_marker_and_by_peers() {
         matches!(m.participation(), Participation::OutOfService(Alarm::StoreRolledBack { .. }))
     };
     wait_for_member_state("the others' refusal", &third, is_excluded).await;
+}
+
+/// R5e: a store from another machine waits for both other voters, but only once.
+#[tokio::test]
+async fn moved_store_waits_for_all_voters_and_then_belongs_to_this_machine() {
+    if *MachineIdentity::local() == MachineIdentity::default() {
+        return eprintln!("this machine has no address or hardware that could identify it");
+    }
+    let cluster = TestCluster::new();
+    let mut members: Vec<RunningMember> = (0..3).map(|i| cluster.start_member(i)).collect();
+    for s in &members {
+        wait_for_member_state("service", s, is_in_service).await;
+    }
+    for (i, running) in (1..).zip(members.split_off(1)) {
+        running.member.shutdown().await;
+        running.host.shut_down_link("test").await;
+        drop(running);
+        wait_for_async("its port is free", Duration::from_secs(20), async || {
+            UdpSocket::bind(cluster.addresses[i]).is_ok()
+        })
+        .await;
+    }
+    let file = cluster.dir.path().join("third/store.machine");
+    let local = std::fs::read(&file).expect("the machine is remembered");
+    let other = postcard::to_stdvec(&(vec!["x"], vec!["x"], vec!["x"])).expect("plain data");
+    std::fs::write(&file, other).expect("written");
+    std::fs::remove_dir_all(cluster.boot_marker_dir.path().join("third")).expect("booted");
+    let third = cluster.start_member(2);
+    let hears_paris = |m: &Member| m.peer_hello(&member_name("paris")).is_some();
+    wait_for_member_state("paris", &third, hears_paris).await;
+    sleep(Profile::MetroFast.timing().promise * 3 / 2).await;
+    let is_waiting = third.member.inspect(|m, _| m.lacks_confirmations_after_move()).await;
+    assert_eq!(is_waiting, Some(true));
+
+    let _london = cluster.start_member(1);
+    wait_for_member_state("service", &third, is_in_service).await;
+    wait_for_async("the new machine is remembered", Duration::from_secs(20), async || {
+        std::fs::read(&file).is_ok_and(|bytes| bytes == local)
+    })
+    .await;
 }
 
 /// The site that creates the cluster may put a member's public key into the ledger as soon as it

@@ -199,6 +199,7 @@ fn new_member(number: u8, member: MemberName, role: Role) -> Member {
         store,
         store_age: StoreProgress { open_count: 1, record_count: 0 },
         store_known_intact: false,
+        store_origin: tierce_ticket::member::StoreOrigin::SameBoot,
         incarnation: Incarnation([number; 16]),
         seed: number.into(),
         // Only sites have a configuration file. The arbitrator learns the plan from them.

@@ -130,7 +130,11 @@ pub struct Hello {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoreVerdict {
     /// The store belongs to the cluster, and the responder has seen no newer copy of it.
-    Known,
+    Known {
+        /// How long the responder's promises to the receiver's sessions still last (R5e).
+        #[serde(deserialize_with = "crate::bounded::duration")]
+        remaining_promise: Duration,
+    },
     /// The responder has seen this store with higher counters, so it was rolled back or cloned
     /// (R5c).
     Outdated { evidence: SignedProgress },

@@ -71,6 +71,12 @@ bugs! {
     AdmittedStoreUntracked = "admitted-unseen" breaks "R5b";
     /// A detected rollback is not persisted, so the member forgets it on restart.
     RollbackForgotten = "found-out-forgotten" breaks "R5d";
+    /// A member believes that its store is an older copy without seeing its own signature.
+    UnprovenAccusationCounts = "unproven-accusation" breaks "R5d";
+    /// After a boot, a site starts its inherited tickets while the previous lease still lasts.
+    PreviousLeaseIgnored = "previous-lease-ignored" breaks "R5e";
+    /// A store from another machine takes part although that machine may be part of a majority.
+    MovedStoreTakesPart = "moved-store-takes-part" breaks "R5e";
     /// A delayed message from a lost store counts toward the age of its replacement.
     StaleStoreAgeCounts = "late-words-count" breaks "R5b";
     /// Messages that arrive before the sender's hello are processed.
@@ -149,6 +155,8 @@ bugs! {
     UnknownSenderAccepted = "unknown-is-heard" breaks "R20";
     /// A removed member is believed when it says that another one was removed.
     RemovedMemberTrusted = "removed-judges" breaks "R20";
+    /// A member believes one voter that says that it was removed.
+    OneReportRemoves = "one-report-removes" breaks "R20";
     /// A member may report the age of another member's store.
     ReportsForeignStoreAge = "sighted-for-others" breaks "R20";
     /// A release counts without its holder's signature.

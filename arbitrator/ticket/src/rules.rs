@@ -113,6 +113,21 @@ pub(crate) fn r5d_persists_detected_rollback() -> bool {
     !is_active(Bug::RollbackForgotten)
 }
 
+/// An accusation counts only with the accused's own signature of a later age.
+pub(crate) fn r5d_believes_accusation(is_proven: bool) -> bool {
+    is_proven || is_active(Bug::UnprovenAccusationCounts)
+}
+
+/// After a boot, inherited tickets wait until the previous session's lease has ended.
+pub(crate) fn r5e_awaits_previous_lease(has_booted: bool) -> bool {
+    has_booted && !is_active(Bug::PreviousLeaseIgnored)
+}
+
+/// A store from another machine waits until that machine can no longer be part of a majority.
+pub(crate) fn r5e_holds_back_store(has_moved: bool) -> bool {
+    has_moved && !is_active(Bug::MovedStoreTakesPart)
+}
+
 /// A member starts an election only after it has won the PreVote.
 pub(crate) fn r7_may_campaign(won_pre_vote: bool) -> bool {
     won_pre_vote || is_active(Bug::NoPreVote)
@@ -328,6 +343,11 @@ pub(crate) fn r20_accepts_removed_sender() -> bool {
 /// a member itself.
 pub(crate) fn r20_believes_rejection_by_peer(is_member: bool) -> bool {
     is_member || is_active(Bug::RemovedMemberTrusted)
+}
+
+/// A member believes in its removal once a majority of the other voters reports it.
+pub(crate) fn r20_believes_removal(reports: usize, other_voters: usize) -> bool {
+    reports * 2 > other_voters || is_active(Bug::OneReportRemoves)
 }
 
 /// An unknown sender may be a new member if a peer reports a newer configuration. It may also be

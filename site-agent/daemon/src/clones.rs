@@ -131,6 +131,17 @@ pub(crate) fn own_finding(shared: &AgentContext, config: &Config) -> Option<Find
         .then(|| describe_local_clone(config))
 }
 
+/// For a store that too few voters have confirmed on this machine (R5e).
+pub(crate) fn describe_moved_store() -> Finding {
+    let remedy = remedy!(
+        "on a clone: systemctl disable --now tierce-agent; after a move, start the other members, \
+         or switch the old machine off for good, delete store.machine in the data directory, \
+         then: systemctl restart tierce-agent"
+    );
+    let text = "this member's store comes from another machine, which may still run";
+    Finding::site_fault(text.to_owned(), remedy)
+}
+
 fn describe_local_clone(config: &Config) -> Finding {
     let (site, listed) = (&config.site, listed_addresses(config).cloned().collect::<Vec<_>>());
     // Connecting a UDP socket sends nothing, and shows the address that the others see.

@@ -45,6 +45,7 @@ pub(crate) struct MemberSnapshot {
     pub(crate) local_name: MemberName,
     pub(crate) config_digest: [u8; 16],
     pub(crate) participation: Participation,
+    pub(crate) lacks_confirmations_after_move: bool,
     pub(crate) cluster_and_member_id: Option<(ClusterId, MemberId)>,
     pub(crate) leader: Option<MemberName>,
     pub(crate) is_leader: bool,
@@ -114,6 +115,7 @@ impl MemberSnapshot {
             local_name: member.settings().name.clone(),
             config_digest: member.settings().config_digest,
             participation: member.participation().clone(),
+            lacks_confirmations_after_move: member.lacks_confirmations_after_move(),
             cluster_and_member_id: member.cluster_and_member_id(),
             leader: member.leader().cloned(),
             is_leader: member.is_ready_leader(),
@@ -157,6 +159,9 @@ impl MemberSnapshot {
                 "the cluster does not know this member's store".to_owned()
             }
             Participation::NoCluster => "this member has no cluster yet".to_owned(),
+            Participation::ConfirmingStore if self.lacks_confirmations_after_move => {
+                "its store comes from another machine, which may still run".to_owned()
+            }
             Participation::ConfirmingStore if self.connected_peers.is_empty() => {
                 "no other member has answered since the restart".to_owned()
             }

@@ -4,7 +4,8 @@
 //! could then run the site's services beside the original, and cast a second vote. So its
 //! connections are refused before any message passes. Two things give a clone away:
 //! - It lacks the address at which its store last ran, and says so in its hello.
-//! - The site's earlier process still answers at another address.
+//! - The site's earlier process still answers at another address. A copy of the machine's memory
+//!   has the same process, but says that it has lost the connection that still answers.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -80,7 +81,7 @@ impl LinkState {
         remote: SocketAddr,
     ) -> Result<(), Refusal> {
         let other = self.connection_to(&peer.tenant, &peer.name).filter(|current| {
-            current.origin.peer_incarnation != hello.incarnation
+            hello.disowns(&current.origin, self.incarnation)
                 && current.quic.remote_address() != remote
         });
         let is_clone = match (hello.placement, &other) {

@@ -46,6 +46,18 @@ pub(super) struct Hello {
 }
 
 impl Hello {
+    /// Returns true if the dialler cannot be at the other end of `current`. A process sends a hello
+    /// only while it has no connection, but it may accept one while the hello is on its way.
+    pub(super) fn disowns(&self, current: &ConnectionOrigin, local: IncarnationId) -> bool {
+        let AcceptedDial { incarnation, dial_seq } = self.last_accepted;
+        let was_dropped = if current.dialled_locally {
+            incarnation == local && dial_seq >= current.dial_seq
+        } else {
+            self.dial_seq > current.dial_seq
+        };
+        was_dropped || self.incarnation != current.peer_incarnation
+    }
+
     pub(super) fn encode_frame(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(4 + HELLO_BODY_BYTES);
         // Cannot fail, because the body is far smaller than `MAX_HELLO_BYTES`.

@@ -49,6 +49,8 @@ impl Holder {
             queued_commands: _, // drained after each call
             queued_requests: _,
             clock_deviations: _,
+            // Only a member sets it, and the model has holders without one.
+            previous_lease: _,
         } = self;
         let remaining = |t: Option<HolderTime>| t.map(|t| t.since(now));
         (incarnation, voters.len(), timing.promise, config_index).hash(hasher);

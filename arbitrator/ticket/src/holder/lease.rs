@@ -151,9 +151,9 @@ impl Holder {
                     && self.can_stop_services(now)
                     && self.out_of_service_reason.is_none()
                 {
-                    // Supersede any open session of this site, because its process has ended. A
-                    // site guarantees that only one agent runs at a time, on a single node by
-                    // locking the data directory.
+                    // Supersede any open session of this site. A site guarantees that only one
+                    // agent runs at a time, on a single node by locking the data directory. R5e
+                    // covers a copy of that directory.
                     self.queued_requests.push_back(HolderRequest::OpenSession(
                         registry.newest_open_session(&self.site),
                     ));

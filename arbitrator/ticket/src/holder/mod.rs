@@ -16,6 +16,7 @@
 mod clock;
 mod digest;
 mod lease;
+mod previous_lease;
 mod registry_sync;
 mod renewal;
 mod tick;
@@ -23,6 +24,7 @@ mod tick;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+pub(crate) use self::previous_lease::PreviousLease;
 use crate::audit::{ClockAudit, ClockDeviation};
 use crate::ids::{
     ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, RenewalSeq, SessionId, Term, TicketId,
@@ -180,6 +182,7 @@ pub struct Holder {
     committed_config_index: ConfigIndex,
     session: Option<SessionId>,
     session_to_supersede: Option<SessionId>,
+    previous_lease: Option<PreviousLease>,
     carried_over_deadline: Option<HolderTime>,
     lease_deadline: Option<HolderTime>,
     announced_deadline: Option<HolderTime>,
@@ -227,6 +230,7 @@ impl Holder {
             committed_config_index: ConfigIndex(0),
             session: None,
             session_to_supersede: None,
+            previous_lease: None,
             carried_over_deadline: None,
             lease_deadline: None,
             announced_deadline: None,

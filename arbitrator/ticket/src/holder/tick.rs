@@ -12,6 +12,7 @@ impl Holder {
     /// Queues the renewals, deadline updates, starts, stops and releases that are due.
     pub fn tick(&mut self, now: HolderTime, registry: &Registry) {
         self.update_clock_trust(now);
+        self.update_previous_lease(now);
         self.renew_or_open_session(now, registry);
         self.announce_deadlines();
         if self.earliest_parked_stop().is_some_and(|t| now >= t) {
@@ -185,6 +186,9 @@ impl Holder {
     ) -> bool {
         let Some(held) = self.held_tickets.get(&id) else { return false };
         let (term, phase) = (held.term, held.phase);
+        if phase == ServicePhase::Inherited && self.awaits_previous_lease() {
+            return false;
+        }
         let deadline = self.ticket_deadline(held);
         let stop_at = self.latest_stop_start(held.stop_budget, deadline);
         let holding = registry.ticket(id).map(|t| &t.ownership);
@@ -329,6 +333,7 @@ impl Holder {
             .filter(|held| held.phase == ServicePhase::Running && !held.runs_without_lease)
             .map(|held| self.latest_stop_start(held.stop_budget, self.ticket_deadline(held)))
             .chain(self.earliest_parked_stop())
+            .chain(self.previous_lease_end())
             .chain(self.release_retries.first().map(|(retry_at, _)| *retry_at))
             .fold(next, |n, t| earlier_deadline(n, Some(t)))
     }

@@ -28,6 +28,21 @@ pub enum Alarm {
         Tierce::SitesRemove(reported_by)
     )]
     FalseAccusation { reported_by: MemberName },
+    /// R5e: too few voters have confirmed a store that another machine has used.
+    #[error(
+        "this store comes from another machine, which may still run; it takes no part until more \
+         voters answer; next: start them, or switch that machine off for good, delete the file \
+         store.machine beside the store, and restart this member (docs/trust.md)"
+    )]
+    StoreOnOtherMachine,
+    /// Fewer than a majority of the other voters say that this member was removed.
+    #[error(
+        "{reported_by} reports that this member was removed; that counts once a majority of the \
+         other voters agrees; if they still list it, {reported_by} is compromised or faulty; \
+         next: {} at another site",
+        Tierce::Sites
+    )]
+    RemovalReported { reported_by: MemberName },
     /// The cluster does not know this member's store, because the member is new or has lost its
     /// former store (R5a).
     #[error(

@@ -196,8 +196,9 @@ impl Member {
     /// must not wait for later writes, because the peer ignores this member's promises until it has
     /// a hello (R5b).
     fn depends_on_write(&mut self, outgoing: &OutgoingMessage, newest_write: PersistId) -> bool {
-        if let Message::Hello(Hello { reply: Some((incarnation, StoreVerdict::Known)), .. }) =
-            &outgoing.message
+        if let Message::Hello(Hello {
+            reply: Some((incarnation, StoreVerdict::Known { .. })), ..
+        }) = &outgoing.message
             && let Some(peer) = self.peers.get_mut(&outgoing.to)
         {
             let write = peer.first_write_covering(*incarnation, newest_write);
@@ -327,6 +328,7 @@ mod tests {
             store,
             store_age: StoreProgress::default(),
             store_known_intact: false,
+            store_origin: crate::member::StoreOrigin::SameBoot,
             incarnation: Incarnation([1; 16]),
             seed: 1,
             config_digest: [1; 16],

@@ -23,10 +23,7 @@ use crate::command::{CommandOutcome, Refusal, RefusalCode};
 use crate::configuration::{Configuration, FoundingConfiguration, MemberInfo, Role};
 use crate::durable::{DurableState, MemberRecord};
 use crate::entry::EntryPayload;
-use crate::generation::GENERATION_GAP;
-use crate::ids::{
-    ClusterId, ConfigIndex, Generation, Incarnation, LogIndex, MemberId, MemberName, StoreId,
-};
+use crate::ids::{ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, StoreId};
 use crate::ledger::{DurableLedger, LedgerRecord, Snapshot};
 use crate::limits;
 use crate::message::{Hello, Lane, Message, StoreVerdict};
@@ -190,10 +187,10 @@ impl Member {
         }
         // Evaluate the store in every hello, even in a reply that needs no verdict, because this
         // also records the store's counters (R5b).
-        let reply = self.evaluate_peer_store(from, cluster, id, signed_record_count, hello);
+        let reply = self.evaluate_peer_store(now, from, cluster, id, signed_record_count, hello);
         match hello.reply {
             None => {
-                let is_store_known = matches!(reply, StoreVerdict::Known);
+                let is_store_known = matches!(reply, StoreVerdict::Known { .. });
                 let response = self.build_hello(Some((hello.incarnation, reply)));
                 self.queue_message(from, Lane::Stream, Message::Hello(response), true);
                 self.resend_founding(from, cluster, hello);
@@ -208,7 +205,10 @@ impl Member {
             }
             Some((incarnation, _)) if incarnation != self.settings.incarnation => {}
             Some(_) if !rules::r20_believes_rejection_by_peer(!self.was_removed(from)) => {}
-            Some((_, StoreVerdict::Known)) => self.on_store_confirmed(now, from),
+            Some((_, StoreVerdict::Known { remaining_promise })) => {
+                self.withdraw_removal_report(from);
+                self.on_store_confirmed(now, from, remaining_promise);
+            }
             // An `Outdated` verdict disables this store for good, so it is accepted only from a
             // member of the cluster, once there is one.
             Some((_, StoreVerdict::Outdated { evidence })) => {
@@ -229,29 +229,9 @@ impl Member {
                     );
                 }
                 if self.may_report_removal(from) {
-                    self.stop_if_removal_was_missed(cluster, hello.config_index);
+                    self.handle_removal_report(from, cluster, hello);
                 }
             }
-        }
-    }
-
-    /// Handles a peer's verdict that this store is in neither its committed nor its newest
-    /// configuration. If the peer's configuration is at least as new as the local one, this member
-    /// has missed its own removal and goes out of service.
-    fn stop_if_removal_was_missed(&mut self, cluster: ClusterId, peer_config_index: ConfigIndex) {
-        let known = |joined: &JoinedState| {
-            joined.cluster == cluster && peer_config_index >= joined.ledger.configuration().1
-        };
-        // A member that still waits for confirmation accepts its removal only from a peer in a
-        // newer generation. Otherwise it could form a majority with other members of the old one.
-        let is_outdated = |joined: &JoinedState| {
-            peer_config_index.0 >= joined.ledger.last_index().0 + GENERATION_GAP / 2
-        };
-        let accepts_removal = self.participation == Participation::Active
-            || (self.participation == Participation::ConfirmingStore
-                && self.joined.as_ref().is_some_and(is_outdated));
-        if accepts_removal && self.joined.as_ref().is_some_and(known) {
-            self.take_out_of_service(Alarm::Removed);
         }
     }
 

@@ -14,6 +14,7 @@
 mod alarm;
 mod authorization;
 mod bootstrap;
+mod clones;
 mod commands;
 mod flush;
 mod forced;
@@ -21,6 +22,7 @@ mod join;
 mod operations;
 mod progress;
 mod receive;
+mod removal;
 mod restart;
 mod rollback;
 mod signing;
@@ -28,6 +30,7 @@ mod slow_disk;
 mod step;
 
 pub use self::alarm::Alarm;
+pub use self::clones::StoreOrigin;
 use self::flush::JournalProgress;
 pub use self::restart::{RestartObstacle, check_restart_budget};
 use self::rollback::StoreRollbackDetector;
@@ -87,6 +90,7 @@ pub struct MemberSettings {
     /// True if the boot marker, a file on a tmpfs that the previous process wrote, shows that the
     /// store has lost no record (R5c).
     pub store_known_intact: bool,
+    pub store_origin: StoreOrigin,
     pub incarnation: Incarnation,
     /// Seed for election jitter.
     pub seed: u64,
@@ -253,6 +257,8 @@ struct Peer {
     /// The peer's process, and the write after which the opening of its store is durable here.
     recorded_opening: Option<(Incarnation, PersistId)>,
     cluster: ClusterId,
+    /// The peer's last verdict says that this member was removed.
+    reports_removal: bool,
 }
 
 #[derive(Debug)]
@@ -272,6 +278,7 @@ pub struct Member {
     peers: BTreeMap<MemberName, Peer>,
     peer_names: BTreeMap<MemberId, MemberName>,
     rollback_check: StoreRollbackDetector,
+    clone_check: clones::CloneCheck,
     commands: commands::PendingCommands,
     /// The partly received initial state of a newly admitted member.
     incoming_initial_state: Option<bootstrap::IncomingInitialState>,
@@ -325,6 +332,7 @@ impl Member {
             peers: BTreeMap::new(),
             peer_names: BTreeMap::new(),
             rollback_check: StoreRollbackDetector::new(&durable, now.voter),
+            clone_check: clones::CloneCheck::default(),
             commands: commands::PendingCommands::default(),
             incoming_initial_state: None,
             readiness: None,
@@ -549,8 +557,7 @@ impl Member {
         wake.on_voter_clock =
             earlier_deadline(wake.on_voter_clock, self.rollback_check.persist_counters_at);
         if self.participation == Participation::ConfirmingStore {
-            wake.on_voter_clock =
-                earlier_deadline(wake.on_voter_clock, self.rollback_check.confirmation_deadline());
+            wake.on_voter_clock = earlier_deadline(wake.on_voter_clock, self.next_activation_at());
             wake.on_voter_clock =
                 earlier_deadline(wake.on_voter_clock, self.next_confirmation_retry_at());
         }

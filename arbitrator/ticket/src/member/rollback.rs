@@ -13,6 +13,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{Alarm, Effect, Member, MemberSettings, Participation};
 use crate::configuration::{Configuration, MemberInfo};
@@ -65,12 +66,6 @@ impl StoreRollbackDetector {
         }
     }
 
-    /// Returns when this member may become active without further confirmations (R5c). `None` if no
-    /// voter has confirmed its store yet.
-    pub(super) fn confirmation_deadline(&self) -> Option<VoterTime> {
-        (!self.local_store_confirmed_by.is_empty()).then_some(self.old_promises_expire_at)
-    }
-
     /// Returns false if the hello comes from an earlier opening of its store than the latest known
     /// one.
     pub(super) fn is_from_latest_store_opening(&self, hello: &Hello) -> bool {
@@ -117,8 +112,14 @@ impl ObservedStore {
 
 impl Member {
     /// Records a voter's confirmation that it has seen no newer copy of this store.
-    pub(super) fn on_store_confirmed(&mut self, now: ClockReadings, from: &MemberName) {
+    pub(super) fn on_store_confirmed(
+        &mut self,
+        now: ClockReadings,
+        from: &MemberName,
+        remaining_promise: Duration,
+    ) {
         if self.participation == Participation::ConfirmingStore {
+            self.record_remaining_promise(now, from, remaining_promise);
             self.rollback_check.local_store_confirmed_by.insert(from.clone());
             self.activate_if_confirmed(now);
         }
@@ -150,6 +151,14 @@ impl Member {
         }
     }
 
+    /// Returns when this member may become active without further confirmations (R5c, R5e).
+    pub(super) fn next_activation_at(&self) -> Option<VoterTime> {
+        let check = &self.rollback_check;
+        let is_timed = !check.local_store_confirmed_by.is_empty() && !self.clone_check.is_overdue;
+        let timeout = is_timed.then_some(check.old_promises_expire_at);
+        self.clone_check.moved_store_ready_at.or(timeout)
+    }
+
     pub(super) fn next_confirmation_retry_at(&self) -> Option<VoterTime> {
         let interval = self.joined.as_ref()?.active_config.timing.election_timeout / 4;
         let unconfirmed = self.peers.iter().filter(|(name, p)| {
@@ -175,8 +184,11 @@ impl Member {
         let waited = now.voter >= self.rollback_check.old_promises_expire_at;
         let enough =
             rules::r5c_one_confirmation_is_enough(self.settings.store_known_intact, waited);
-        if enough || others.all(|n| self.rollback_check.local_store_confirmed_by.contains(n)) {
+        let is_confirmed =
+            enough || others.all(|n| self.rollback_check.local_store_confirmed_by.contains(n));
+        if !self.holds_back_moved_store(now, waited) && is_confirmed {
             self.participation = Participation::Active;
+            self.await_previous_lease();
             self.rollback_check.local_store_confirmed_by.clear();
             self.queue_changed_store_counters();
         }
@@ -209,7 +221,8 @@ impl Member {
         reported_by: MemberName,
     ) {
         let MemberSettings { store_age, incarnation, .. } = self.settings;
-        if !evidence.proves_rollback(&*self.signing.scheme, store_age, incarnation) {
+        let is_proven = evidence.proves_rollback(&*self.signing.scheme, store_age, incarnation);
+        if !rules::r5d_believes_accusation(is_proven) {
             let key = format!("accusation {reported_by}");
             return self.raise_alarm_once(&key, Alarm::FalseAccusation { reported_by });
         }
@@ -310,6 +323,7 @@ impl Member {
     /// its counters if the peer is a member that has restarted.
     pub(super) fn evaluate_peer_store(
         &mut self,
+        now: ClockReadings,
         from: &MemberName,
         cluster: ClusterId,
         id: MemberId,
@@ -366,6 +380,10 @@ impl Member {
         // A member that is still waiting for the founding entry or its initial state does not know
         // its id yet. Any other member must send the id that belongs to its store.
         let is_joining = is_member && cluster == ClusterId::default();
-        if id_matches || is_joining { StoreVerdict::Known } else { StoreVerdict::Unknown }
+        if id_matches || is_joining {
+            StoreVerdict::Known { remaining_promise: self.remaining_promise_to(now, from) }
+        } else {
+            StoreVerdict::Unknown
+        }
     }
 }

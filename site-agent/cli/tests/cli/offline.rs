@@ -289,6 +289,7 @@ fn sample_event_lines() -> Vec<String> {
         store: StoreId([1; 16]),
         store_age: StoreProgress { open_count: 1, record_count: 0 },
         store_known_intact: false,
+        store_origin: tierce_ticket::member::StoreOrigin::SameBoot,
         incarnation: Incarnation([1; 16]),
         seed: 1,
         config_digest: [7; 16],

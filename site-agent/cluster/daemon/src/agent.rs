@@ -38,7 +38,7 @@ pub enum NodeToAgent {
     /// The agent acts for the site from now on, starting from this journal.
     Activate {
         journal: Box<Journal>,
-        /// The end of the previous agent's lease, on `CLOCK_BOOTTIME`. Only for display.
+        /// The end of the previous agent's lease, on `CLOCK_BOOTTIME`, if this node knows of one.
         previous_deadline: Option<Duration>,
     },
     /// The agent must stop acting at this `CLOCK_BOOTTIME` instant, unless another `ActiveUntil`

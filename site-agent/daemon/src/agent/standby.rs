@@ -234,6 +234,7 @@ fn build_activation(
             record_count: head.records_written,
         },
         is_rollback_ruled_out: is_complete,
+        is_cold_start: !is_complete && previous_deadline.is_none(),
         records: records.collect(),
         request_tx,
         write_ack_rx: ack_rx,

@@ -19,6 +19,7 @@ use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::timing::format_exact_duration;
 
 use super::AgentSnapshot;
+use crate::clones::describe_moved_store;
 use crate::format::saturating_millis;
 use crate::limits::MAX_REPORTED_FINDINGS;
 
@@ -248,6 +249,7 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
                 Tierce::Sites
             )
         }
+        _ if member_state.lacks_confirmations_after_move => describe_moved_store().remedy,
         (Participation::OutOfService(Alarm::StoreRolledBack { .. }), _) => {
             remedy!(
                 "stop the agent, move the directories store and index away, start it; at a site of \

@@ -90,6 +90,7 @@ impl ViewFixture {
             local_name: member_name("paris"),
             config_digest: config.shared_settings_digest(),
             participation: Participation::Active,
+            lacks_confirmations_after_move: false,
             cluster_and_member_id: Some((ClusterId([1; 16]), MemberId(1))),
             leader: Some(member_name("zurich")),
             is_leader: false,

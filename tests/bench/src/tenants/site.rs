@@ -73,6 +73,7 @@ impl SimulatedSite {
             store: StoreId(random),
             store_age: StoreProgress { open_count: 1, record_count: 0 },
             store_known_intact: false,
+            store_origin: tierce_ticket::member::StoreOrigin::SameBoot,
             incarnation: Incarnation(random),
             seed: u64::from_le_bytes(seed),
             config_digest: [7; 16],

@@ -49,6 +49,10 @@ pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
         Bug::StaleStoreAgeCounts => ScriptedTest("a late message from a wiped store is harmless"),
         Bug::AcceptedWithoutHello => ScriptedTest("a lost hello is requested again"),
         Bug::RollbackForgotten => ScriptedTest("a detected rollback is persisted"),
+        Bug::UnprovenAccusationCounts => ScriptedTest("an accusation needs evidence"),
+        Bug::PreviousLeaseIgnored => ScriptedTest("a copy waits for the original's lease"),
+        Bug::MovedStoreTakesPart => ScriptedTest("a moved store waits for enough voters"),
+        Bug::OneReportRemoves => ScriptedTest("one voter cannot report a removal"),
         Bug::OlderStoreTakesPart => ScriptedTest("a rolled-back store stays excluded"),
         Bug::WriteErrorIgnored => ScriptedTest("a failed write ends the member"),
         Bug::TwoVotesInARaftTerm | Bug::ShortLogElected | Bug::LeaderAloneCommits => {

@@ -41,6 +41,8 @@ pub struct Disk {
     /// store with fewer records has been rolled back. The marker survives a crash of the process,
     /// but a power-off resets it to `None`.
     pub boot_marker_record_count: Option<u64>,
+    /// The machine differs from the one that has last verified the store (R5e).
+    pub is_from_other_machine: bool,
     durable_records: Vec<MemberRecord>,
     pending_writes: VecDeque<PendingWrite>,
     /// The last write that the process knows to be durable.
@@ -59,6 +61,7 @@ impl Disk {
             store_id: store,
             store_counters: StoreProgress::default(),
             boot_marker_record_count: None,
+            is_from_other_machine: false,
             durable_records: Vec::new(),
             pending_writes: VecDeque::new(),
             last_acked_write: PersistId(0),

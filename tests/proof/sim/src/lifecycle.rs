@@ -5,7 +5,9 @@ use std::sync::Arc;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::DurableState;
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName};
-use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings, PlannedMember};
+use tierce_ticket::member::{
+    FoundingPlan, Input, Member, MemberSettings, PlannedMember, StoreOrigin,
+};
 use tierce_ticket::replay::RecordedEventKind;
 use tierce_ticket::signature::SimulatedSignatureScheme;
 use tierce_ticket::time::HolderTime;
@@ -57,6 +59,11 @@ impl World {
             store: n.disk.store_id,
             store_age: n.disk.store_counters,
             store_known_intact: n.disk.boot_marker_record_count.is_some(),
+            store_origin: match n.disk.boot_marker_record_count {
+                Some(_) => StoreOrigin::SameBoot,
+                None if n.disk.is_from_other_machine => StoreOrigin::OtherMachine,
+                None => StoreOrigin::EarlierBoot,
+            },
             incarnation: Incarnation(boot),
             seed: random,
             config_digest: if n.role == Role::Site { [7; 16] } else { [0; 16] },

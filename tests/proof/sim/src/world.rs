@@ -13,7 +13,7 @@ use tierce_ticket::ids::{
     LogIndex, MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId,
 };
 use tierce_ticket::ledger::Ledger;
-use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
+use tierce_ticket::member::{Alarm, Effect, Input, Member};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
 use tierce_ticket::mutants::{Bug, is_active};
 use tierce_ticket::registry::{RegistryEvent, ReleaseCondition};
@@ -304,7 +304,8 @@ impl World {
         self.report_readiness(i);
         let clock = self.local_time(i);
         let n = &mut self.nodes[i];
-        if let Some(m) = n.member.as_ref().filter(|m| *m.participation() == Participation::Active) {
+        if let Some(m) = n.member.as_ref().filter(|m| m.is_store_verified()) {
+            n.disk.is_from_other_machine = false;
             n.disk.boot_marker_record_count = Some(m.durable_record_count());
         }
         if let Some(m) = &self.nodes[i].member {

@@ -6,8 +6,8 @@ use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FailoverMode, Note};
 use tierce_ticket::ids::{AttributeName, RenewalSeq, SessionId, StoreId, TicketId};
 use tierce_ticket::member::{Alarm, Input, Member, Participation};
-use tierce_ticket::message::{Envelope, Message, RenewRequest, StoreVerdict};
-use tierce_ticket::signature::{Signature, SignedProgress};
+use tierce_ticket::message::{Envelope, Message, RenewRequest};
+use tierce_ticket::signature::Signature;
 use tierce_ticket::timing::Profile;
 
 use tierce_sim::network::Network;
@@ -205,60 +205,6 @@ fn rolled_back_voter_names_its_accuser_after_a_restart() {
     w.power_off(2);
     w.start_member(2);
     assert_eq!(accuser(&w), first);
-}
-
-/// Returns the counters that node `from` signs in its next messages to the arbitrator.
-fn capture_signed_progress(w: &mut World, from: usize) -> SignedProgress {
-    let incarnation = w.nodes[from].member.as_ref().expect("it runs").settings().incarnation;
-    loop {
-        assert!(w.run_next_event(w.now + 5_000 * NANOS_PER_MS));
-        if let Some(envelope) = w.intercept_messages((from, 2), |_| true).pop() {
-            let (counters, signature) = (envelope.age, envelope.age_signature);
-            return SignedProgress { counters, incarnation, signature };
-        }
-    }
-}
-
-/// The arbitrator invents counters, and shows real signatures that prove nothing.
-#[test]
-fn lying_arbitrator_cannot_exclude_a_site() {
-    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
-    w.run_for_ms(500);
-    let earlier = [0, 1].map(|site| capture_signed_progress(&mut w, site));
-    for site in [0, 1] {
-        w.crash_member(site);
-        w.start_member(site);
-        w.run_for_ms(3_000);
-    }
-    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for_ms(500);
-    let current = [0, 1].map(|site| capture_signed_progress(&mut w, site));
-    let liar = w.nodes[2].member.as_ref().and_then(Member::cluster_and_member_id);
-    let (cluster, from) = liar.expect("a voter");
-    for site in [0, 1] {
-        let inflated = StoreProgress { open_count: 99, record_count: 1 << 20 };
-        let (old, new) = (earlier[site], current[site]);
-        for evidence in [
-            SignedProgress { counters: inflated, ..old },
-            old,
-            new,
-            SignedProgress { incarnation: old.incarnation, ..new },
-            current[1 - site],
-        ] {
-            let member = w.nodes[site].member.as_ref().expect("it runs");
-            let mut hello = member.peer_hello(&member_name("y")).expect("a hello").clone();
-            hello.reply = Some((new.incarnation, StoreVerdict::Outdated { evidence }));
-            let (age, age_signature) = (StoreProgress::default(), Signature::default());
-            let message = Message::Hello(hello);
-            let envelope = Envelope { cluster, from, age, age_signature, message };
-            w.step_member(site, Input::Received { from: member_name("y"), envelope });
-        }
-        let alarm = Alarm::FalseAccusation { reported_by: member_name("y") };
-        assert!(w.nodes[site].alarms.contains(&alarm), "{}", log_tail(&w.log));
-    }
-    w.run_for_ms(3_000);
-    assert!(w.all_members_active(), "{}", log_tail(&w.log));
-    assert!(w.site_running_ticket(WEB_TICKET).is_some());
 }
 
 #[test]

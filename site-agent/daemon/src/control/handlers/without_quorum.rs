@@ -20,8 +20,10 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl RequestContext<'_> {
     /// A clone reaches no majority, but its original may well have one.
-    fn reject_on_clone(&self) -> HandlerResult<()> {
-        let clone = crate::clones::own_finding(self.shared, &self.shared.config());
+    async fn reject_on_clone(&self) -> HandlerResult<()> {
+        let has_moved = self.shared.member.inspect(|m, _| m.lacks_confirmations_after_move());
+        let moved = (has_moved.await == Some(true)).then(crate::clones::describe_moved_store);
+        let clone = crate::clones::own_finding(self.shared, &self.shared.config()).or(moved);
         clone.map_or(Ok(()), |clone| {
             let effect = "nothing has changed";
             Err(error_view(exit_code::UNSAFE, clone.text, effect, Tierce::Status, clone.remedy)
@@ -30,7 +32,7 @@ impl RequestContext<'_> {
     }
 
     pub(super) async fn recover_as_sole_member(&self, unsigned: bool) -> HandlerResult {
-        self.reject_on_clone()?;
+        self.reject_on_clone().await?;
         let (local_site, config) = (self.shared.member_name.clone(), self.shared.config());
         let (dir, pki) = (config.ca_dir.clone(), config.pki_dir());
         // Open the certificate authority first, because that can fail, and going alone cannot be
@@ -92,7 +94,7 @@ impl RequestContext<'_> {
     }
 
     pub(super) async fn force_grant(&self, name: TicketName, wait_ms: u64) -> HandlerResult {
-        self.reject_on_clone()?;
+        self.reject_on_clone().await?;
         let command = Command::ForceGrant { name: name.clone() };
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
         self.shared

@@ -3,6 +3,7 @@
 //! uses them to detect mutants.
 
 mod clocks;
+mod clones;
 mod ledger;
 mod restart;
 mod rollback;
@@ -89,6 +90,26 @@ pub const RULE_TESTS: &[RuleTest] = &[
         name: "a lost hello is requested again",
         rule_id: "R5b",
         run: rollback::rollback_is_detected_after_lost_hello,
+    },
+    RuleTest {
+        name: "an accusation needs evidence",
+        rule_id: "R5d",
+        run: trust::lying_arbitrator_cannot_exclude_a_site,
+    },
+    RuleTest {
+        name: "a copy waits for the original's lease",
+        rule_id: "R5e",
+        run: clones::copy_waits_for_the_lease_of_the_original,
+    },
+    RuleTest {
+        name: "a booted site waits only for the rest of its lease",
+        rule_id: "R5e",
+        run: clones::booted_site_waits_only_for_the_rest_of_its_lease,
+    },
+    RuleTest {
+        name: "a moved store waits for enough voters",
+        rule_id: "R5e",
+        run: clones::moved_store_waits_for_enough_voters,
     },
     RuleTest {
         name: "a failed write ends the member",
@@ -179,6 +200,11 @@ pub const RULE_TESTS: &[RuleTest] = &[
         name: "a removed member cannot disrupt the cluster",
         rule_id: "R20",
         run: trust::removed_member_cannot_disrupt_cluster,
+    },
+    RuleTest {
+        name: "one voter cannot report a removal",
+        rule_id: "R20",
+        run: trust::one_voter_cannot_report_a_removal,
     },
     RuleTest {
         name: "a forged entry has no effect",

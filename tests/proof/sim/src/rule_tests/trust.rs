@@ -1,21 +1,24 @@
 //! Rule tests for misbehaving or removed members that hold a valid certificate (R20).
 
 use tierce_ticket::command::Command;
+use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::FailoverMode;
 use tierce_ticket::ids::{
     Incarnation, LogIndex, MemberId, RaftTerm, RenewalSeq, RequestId, SessionId, TicketId,
 };
 use tierce_ticket::ledger::{AppendEntries, Ledger, LedgerMessage, ReadRound};
-use tierce_ticket::member::{Input, Member, Participation};
+use tierce_ticket::member::{Alarm, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Message, RenewRequest, StoreVerdict};
 use tierce_ticket::registry::ActiveGrant;
 use tierce_ticket::registry::Ticket;
 use tierce_ticket::signature::{Signature, SignedProgress, Statement};
 
-use crate::{World, log_tail, member_name};
+use crate::{NANOS_PER_MS, World, log_tail, member_name, ticket_name};
 
 const WEB_TICKET: TicketId = TicketId(1);
+/// A new generation skips this many ledger indexes.
+const GENERATION_GAP: u64 = 1 << 24;
 
 /// Delivers `message` at once to all other running members, as if it came over their connection to
 /// node `from`. `claimed_id` need not be that node's real ID.
@@ -128,7 +131,7 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
             let mut hello = hello_of(&w, site);
             hello.reply = Some((hello.incarnation, reply));
             hello.incarnation = Incarnation([9; 16]);
-            hello.config_index.0 += 1_000;
+            hello.config_index.0 += GENERATION_GAP;
             inject_broadcast(&mut w, 2, member_id, &Message::Hello(hello));
         }
     }
@@ -149,5 +152,78 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
     assert_eq!(w.site_running_ticket(WEB_TICKET), Some("a"), "{}", log_tail(&w.log));
     for node in &w.nodes[..2] {
         assert_eq!(node.member.as_ref().map(Member::participation), Some(&Participation::Active));
+    }
+}
+
+/// Returns the counters that node `from` signs in its next messages to the arbitrator.
+fn capture_signed_progress(w: &mut World, from: usize) -> SignedProgress {
+    let incarnation = w.nodes[from].member.as_ref().expect("it runs").settings().incarnation;
+    loop {
+        assert!(w.run_next_event(w.now + 5_000 * NANOS_PER_MS));
+        if let Some(envelope) = w.intercept_messages((from, 2), |_| true).pop() {
+            let (counters, signature) = (envelope.age, envelope.age_signature);
+            return SignedProgress { counters, incarnation, signature };
+        }
+    }
+}
+
+/// The arbitrator invents counters, and shows real signatures that prove nothing.
+pub(super) fn lying_arbitrator_cannot_exclude_a_site() {
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
+    w.run_for_ms(500);
+    let earlier = [0, 1].map(|site| capture_signed_progress(&mut w, site));
+    for site in [0, 1] {
+        w.crash_member(site);
+        w.start_member(site);
+        w.run_for_ms(3_000);
+    }
+    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for_ms(500);
+    let current = [0, 1].map(|site| capture_signed_progress(&mut w, site));
+    let liar = w.nodes[2].member.as_ref().and_then(Member::cluster_and_member_id);
+    let (cluster, from) = liar.expect("a voter");
+    for site in [0, 1] {
+        let inflated = StoreProgress { open_count: 99, record_count: 1 << 20 };
+        let (old, new) = (earlier[site], current[site]);
+        for evidence in [
+            SignedProgress { counters: inflated, ..old },
+            old,
+            new,
+            SignedProgress { incarnation: old.incarnation, ..new },
+            current[1 - site],
+        ] {
+            let member = w.nodes[site].member.as_ref().expect("it runs");
+            let mut hello = member.peer_hello(&member_name("y")).expect("a hello").clone();
+            hello.reply = Some((new.incarnation, StoreVerdict::Outdated { evidence }));
+            let (age, age_signature) = (StoreProgress::default(), Signature::default());
+            let message = Message::Hello(hello);
+            let envelope = Envelope { cluster, from, age, age_signature, message };
+            w.step_member(site, Input::Received { from: member_name("y"), envelope });
+        }
+        let alarm = Alarm::FalseAccusation { reported_by: member_name("y") };
+        assert!(w.nodes[site].alarms.contains(&alarm), "{}", log_tail(&w.log));
+    }
+    w.run_for_ms(3_000);
+    assert!(w.all_members_active(), "{}", log_tail(&w.log));
+    assert!(w.site_running_ticket(WEB_TICKET).is_some());
+}
+
+/// The arbitrator, and then site b, tell the holder that it was removed. The arbitrator also claims
+/// a new generation, which only a site can found.
+pub(super) fn one_voter_cannot_report_a_removal() {
+    for (liar, lead) in [(2, 1_000), (2, GENERATION_GAP), (1, 1_000)] {
+        let mut w = World::with_running_ticket(63, 2, 1, FailoverMode::Auto);
+        let (reported_by, holder) = (w.nodes[liar].name.clone(), w.nodes[0].member.as_ref());
+        let holder = holder.expect("it runs");
+        let mut hello = holder.peer_hello(&reported_by).expect("a hello").clone();
+        hello.reply = Some((holder.settings().incarnation, StoreVerdict::Unknown));
+        hello.config_index.0 += lead;
+        hello.role = Role::Site;
+        for _ in 0..3 {
+            inject_broadcast(&mut w, liar, MemberId(0), &Message::Hello(hello.clone()));
+        }
+        w.run_for_ms(3_000);
+        assert_eq!(w.site_running_ticket(WEB_TICKET), Some("a"), "R20: one voter stops a site");
+        assert!(w.nodes[0].alarms.contains(&Alarm::RemovalReported { reported_by }));
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::common::*;
-use tierce_link::join::{JOIN_ALPN, fetch_crl, join, renew_certificate};
+use tierce_link::join::{JOIN_ALPN, fetch_crl, join, replace_key};
 use tierce_link::pki::{Fingerprint, InvitationState, RevocationTarget};
 use tierce_link::{Ca, JoinError, JoinRefusal, JoinString, LinkEvent, Refusal, Role};
 use tokio::time::sleep;
@@ -93,12 +93,18 @@ fn repeated_join_request_gets_the_same_certificate() {
     let JoinString { secret, identity, .. } =
         create_join_string(&fixture, "north", &["a:1".to_owned()], INVITATION_TTL);
     let redeem = |csr: &[u8]| {
-        fixture.ca.redeem_invitation(&secret, &identity, csr).map(|grant| grant.cert_der)
+        fixture
+            .ca
+            .redeem_invitation(&secret.prove_request(csr), &identity, csr)
+            .map(|grant| grant.cert_der)
     };
     let [key, other_key] = [(); 2].map(|()| {
         let key = rcgen::KeyPair::generate().unwrap();
         rcgen::CertificateParams::default().serialize_request(&key).unwrap().der().to_vec()
     });
+    // Whoever intercepts a request cannot use its proof for another key.
+    let swapped = fixture.ca.redeem_invitation(&secret.prove_request(&key), &identity, &other_key);
+    assert_eq!(swapped.err(), Some(JoinRefusal::UnknownSecret));
     let certificate = redeem(&key).unwrap();
     assert_eq!(redeem(&key), Ok(certificate));
     assert_eq!(redeem(&other_key), Err(JoinRefusal::AlreadyUsed));
@@ -214,7 +220,7 @@ async fn certificate_renewal_keeps_existing_connection_open() {
     site.dial(&arb.identity, &[arb.addr()]);
     site.wait_for_peer_up(&arb.identity).await;
     let before = site.link.local_certificates()[0].clone();
-    let after = renew_certificate(&fixture.member_dir("north"), &addresses).await.unwrap();
+    let after = replace_key(&fixture.member_dir("north"), &addresses).await.unwrap();
     site.link.reload_tenant(&fixture.tenant).unwrap();
     assert_eq!(after.identity, before.identity);
     assert_ne!(after.serial, before.serial);
@@ -239,7 +245,7 @@ async fn revoked_member_cannot_renew_and_others_fetch_crl() {
     assert!(!fetch_crl(&good, &addresses).await.unwrap(), "nothing is revoked yet");
     fixture.ca.revoke(&RevocationTarget::Member(member_name("bad"))).unwrap();
     // The server has not loaded the CRL, but the authority's ledger has the revocation.
-    let error = renew_certificate(&bad, &addresses).await.unwrap_err();
+    let error = replace_key(&bad, &addresses).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused(JoinRefusal::Revoked)), "{error}");
     assert!(fetch_crl(&good, &addresses).await.unwrap());
     assert!(!fetch_crl(&good, &addresses).await.unwrap(), "the CRL is already current");
@@ -250,7 +256,7 @@ async fn revoked_member_cannot_renew_and_others_fetch_crl() {
     assert!(fetch_crl(&good, &addresses).await.unwrap());
     let newer = std::fs::read(good.join("crl.pem")).unwrap();
     assert_ne!(older, newer);
-    renew_certificate(&good, &addresses).await.unwrap();
+    replace_key(&good, &addresses).await.unwrap();
     assert_eq!(std::fs::read(good.join("crl.pem")).unwrap(), newer);
 }
 
@@ -296,7 +302,7 @@ async fn idle_connections_do_not_block_joins_or_renewals() {
     )
     .await
     .unwrap();
-    renew_certificate(&member, &addresses).await.unwrap();
+    replace_key(&member, &addresses).await.unwrap();
     assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
     assert!(silent.iter().all(|(_, conn)| conn.close_reason().is_none()));
 }

@@ -5,9 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tierce_link::join::{fetch_crl, join, renew_certificate, request_node_invitation};
+use tierce_link::join::{fetch_crl, join, replace_key, request_node_invitation};
 use tierce_link::limits::{MAX_CERTIFICATES_PER_MACHINE_AND_DAY, MAX_CRL_ENTRIES};
 use tierce_link::link::NodeOffer;
+use tierce_link::pki::KeyListSource::Ledger;
 use tierce_link::pki::{
     AuthorityLocation, Certificate, Fingerprint, KeyList, KeyStanding, MemberCredentials,
     RevocationTarget,
@@ -38,7 +39,7 @@ fn issue_node(fixture: &TenantFixture, node: &str, dir: &str) -> PathBuf {
 
 async fn start_with_list(dir: &Path, list: &KeyList) -> TestMember {
     let member = TestMember::start(dir, test_link_settings());
-    member.link.adopt_key_list(&member.identity.tenant, list.clone()).await.unwrap();
+    member.link.adopt_key_list(&member.identity.tenant, list.clone(), Ledger).await.unwrap();
     member
 }
 
@@ -69,8 +70,8 @@ async fn listed_key_connects_after_expiry_and_under_a_new_authority() {
 
     let mut renewed = list.next_version();
     renewed.apply_renewal(&new.ca.renew_listed_key(&certificate(&north)).unwrap().unwrap());
-    site.link.adopt_key_list(&fixture.tenant, renewed).await.unwrap();
-    site.link.adopt_key_list(&fixture.tenant, list).await.unwrap();
+    site.link.adopt_key_list(&fixture.tenant, renewed, Ledger).await.unwrap();
+    site.link.adopt_key_list(&fixture.tenant, list, Ledger).await.unwrap();
     assert!(MemberCredentials::load(&north).unwrap().cert_info.is_valid_at(SystemTime::now()));
 }
 
@@ -116,12 +117,12 @@ async fn ring_key_reaches_the_remaining_nodes_only() {
     let (fixture, north) = (TenantFixture::new("acme"), member_name("north"));
     let dirs = ["n1", "n2", "n3"].map(|node| issue_node(&fixture, node, node));
     let old = list_keys(&fixture.ca, &[&dirs[0], &dirs[1], &dirs[2]]);
-    let (mut new, key) = (old.next_version(), vec![7; 32]);
+    let (mut new, key) = (old.next_version(), [7; 32]);
     new.retire_keys(&north, |key| key.node.as_deref() == Some("n3"));
     new.set_ring_key(&north, Fingerprint::compute(&key));
     let n1 = start_with_list(&dirs[0], &new).await;
     let offer = NodeOffer { certificate: certificate(&dirs[0]), authority: None };
-    n1.link.set_node_offer(offer, Some(key.clone()));
+    n1.link.set_node_offer(offer, Some(key));
     let refused = Err(RequestError::Refused(Refusal::Revoked));
     for (dir, expected) in [(&dirs[1], Ok(Some(key))), (&dirs[2], refused)] {
         let node = start_with_list(dir, &old).await;
@@ -130,7 +131,57 @@ async fn ring_key_reaches_the_remaining_nodes_only() {
             expected
         );
     }
-    assert_eq!(KeyList::load(&dirs[1]), Some(new));
+    assert!(KeyList::load(&dirs[1]).unwrap().has_same_content(&new));
+}
+
+#[tokio::test]
+async fn removed_node_cannot_return_through_a_node_that_missed_its_removal() {
+    let (fixture, north) = (TenantFixture::new("acme"), member_name("north"));
+    let dirs = ["n1", "n2", "n3"].map(|node| issue_node(&fixture, node, node));
+    let old = list_keys(&fixture.ca, &[&dirs[0], &dirs[1], &dirs[2]]);
+    let (mut new, forged) = (old.next_version(), old.next_version().next_version());
+    new.retire_keys(&north, |key| key.node.as_deref() == Some("n3"));
+    let current = start_with_list(&dirs[0], &new).await;
+    let fooled = start_with_list(&dirs[1], &old).await;
+    let removed = start_with_list(&dirs[2], &forged).await;
+    for (from, to) in [(&removed, &fooled), (&fooled, &current), (&current, &fooled)] {
+        from.link.exchange_keys(&fixture.tenant, &to.addr().to_string()).await.unwrap();
+    }
+    let [kept, adopted] = [0, 1].map(|node| KeyList::load(&dirs[node]).unwrap());
+    assert_eq!((kept.version(), adopted.version()), (new.version(), forged.version()));
+    assert!(!kept.trusts_endorser_of(&adopted), "the fooled node must not propose its list");
+}
+
+#[tokio::test]
+async fn thief_does_not_outlast_the_replacement_of_its_key() {
+    let fixture = TenantFixture::new("acme");
+    let [n1, n2] = ["n1", "n2"].map(|node| issue_node(&fixture, node, node));
+    let mut list = list_keys(&fixture.ca, &[&n1, &n2]);
+    let store = |list: &KeyList| std::fs::write(fixture.ca_dir().join("key-list"), list.encode());
+    store(&list).unwrap();
+    let server = fixture.start_site("south");
+    server.link.serve_joins(Ca::open(&fixture.ca_dir()).unwrap()).unwrap();
+    let (addresses, thief) = ([server.addr().to_string()], fixture.member_dir("thief"));
+    std::fs::create_dir_all(&thief).unwrap();
+    for file in ["ca.pem", "cert.pem", "key.pem"] {
+        std::fs::copy(n1.join(file), thief.join(file)).unwrap();
+    }
+    let invite = async |node| request_node_invitation(&thief, node, TTL, &addresses).await.unwrap();
+    let (spare, as_n2) = (invite("n9").await, fixture.member_dir("as-n2"));
+    join(&invite("n2").await, &as_n2).await.unwrap();
+    replace_key(&thief, &addresses).await.unwrap();
+    let refused = replace_key(&thief, &addresses).await.unwrap_err();
+    assert!(matches!(refused, JoinError::Refused(JoinRefusal::NotListed)), "{refused}");
+
+    replace_key(&n1, &addresses).await.unwrap();
+    list = list.next_version();
+    list.add_key(&certificate(&n1));
+    store(&list).unwrap();
+    for stolen in [&thief, &as_n2] {
+        assert_eq!(list.standing(&certificate(stolen).info), KeyStanding::Retired);
+    }
+    let refused = join(&spare, &fixture.member_dir("as-n9")).await.unwrap_err();
+    assert!(matches!(refused, JoinError::Refused(JoinRefusal::Voided)), "{refused}");
 }
 
 #[tokio::test]
@@ -148,11 +199,11 @@ async fn new_invitation_voids_the_old_one_and_new_keys_have_a_quota() {
     join(&other, &n3).await.unwrap();
 
     for _ in 1..MAX_CERTIFICATES_PER_MACHINE_AND_DAY {
-        renew_certificate(&n2, &addresses).await.unwrap();
+        replace_key(&n2, &addresses).await.unwrap();
     }
-    let refused = renew_certificate(&n2, &addresses).await.unwrap_err();
+    let refused = replace_key(&n2, &addresses).await.unwrap_err();
     assert!(matches!(refused, JoinError::Refused(JoinRefusal::OverQuota)), "{refused}");
-    renew_certificate(&n3, &addresses).await.unwrap();
+    replace_key(&n3, &addresses).await.unwrap();
 }
 
 #[tokio::test]

@@ -148,7 +148,7 @@ async fn removed_site_gets_no_report_verdict_or_renewal_until_readmitted() {
             addresses.clone(),
         );
         let verdict = verdict_client.unwrap().request_verdict("1.8", || true).await;
-        let renewal = tierce_link::join::renew_certificate(&dir, &addresses).await;
+        let renewal = tierce_link::join::replace_key(&dir, &addresses).await;
         assert_eq!([report.is_ok(), verdict.is_ok(), renewal.is_ok()], [served; 3]);
         paris.link.fetch_and_enforce_crl(&fixture.tenant, &addresses).await.unwrap();
     }

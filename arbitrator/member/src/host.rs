@@ -414,7 +414,7 @@ impl Host {
         } else {
             None
         };
-        let is_sole_member = options.role == Role::Site;
+        let (is_sole_member, signing_key) = (options.role == Role::Site, member.1.clone());
         let (task, events, stats) = MemberTask::new(
             member,
             identity,
@@ -458,7 +458,7 @@ impl Host {
             MemoryAccount::for_tenant(&options.tenant)
                 .charge_task_allocations(running.instrument(span)),
         );
-        (MemberHandle::new(input, self.lease_runtime.clone(), stats), events)
+        (MemberHandle::new(input, self.lease_runtime.clone(), stats, signing_key), events)
     }
 
     /// Closes all connections, and waits a bounded time for the peers to be notified. The member
@@ -580,7 +580,7 @@ fn restore_member(
     records: &[OwnedRecord],
 ) -> Result<(Member, Arc<SigningKey>), HostError> {
     let mut durable = DurableState::default();
-    let mut secret = None;
+    let mut seeds: &[[u8; 32]] = &[];
     for stored in records {
         let unreadable =
             || InconsistentJournal(format!("a record of kind {} is unreadable", stored.kind));
@@ -590,7 +590,8 @@ fn restore_member(
         let (record, rest) =
             postcard::take_from_bytes(&stored.payload).map_err(|_| unreadable())?;
         if record == MemberRecord::SigningKey {
-            secret = Some(rest.try_into().map_err(|_| unreadable())?);
+            let (stored @ [_, ..], []) = rest.as_chunks() else { return Err(unreadable().into()) };
+            seeds = stored;
         }
         durable.replay_record(record)?;
     }
@@ -610,7 +611,7 @@ fn restore_member(
         founding_plan: options.founding_plan.clone(),
         new_cluster_id: ClusterId(random_id()?),
     };
-    let key = SigningKey::new(secret).map(Arc::new).map_err(|source| HostError::Io {
+    let key = SigningKey::from_seeds(seeds).map(Arc::new).map_err(|source| HostError::Io {
         operation: "creating the signing key".to_owned(),
         source,
     })?;

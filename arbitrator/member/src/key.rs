@@ -3,18 +3,32 @@
 //! The private key is the journal's first record. So it moves with the journal between the nodes of
 //! a site, and it does not depend on any certificate. The protocol core can request signatures, but
 //! never sees the private key.
+//!
+//! A site replaces the key after it has removed a node. The store keeps all its keys, because a
+//! restart replays the ledger from a state in which an earlier one was in use.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use tierce_ticket::signature::{PublicKey, Signature, SignatureScheme};
 
+const SEED_BYTES: usize = 32;
+
 pub struct SigningKey {
-    seed: [u8; 32],
+    seed: [u8; SEED_BYTES],
     key_pair: Ed25519KeyPair,
     public_key: PublicKey,
     was_verify_called: AtomicBool,
+    replacements: Mutex<Vec<Replacement>>,
+}
+
+struct Replacement {
+    key: Arc<SigningKey>,
+    /// The version of the key list that made it necessary. `None` for a key from the journal,
+    /// which a node may have read before its removal.
+    removal_version: Option<u64>,
 }
 
 impl SigningKey {
@@ -35,7 +49,34 @@ impl SigningKey {
             key_pair: pair,
             public_key: public,
             was_verify_called: AtomicBool::new(false),
+            replacements: Mutex::default(),
         })
+    }
+
+    /// The inverse of `private_seeds`. Creates a new key if there is no seed.
+    pub(crate) fn from_seeds(seeds: &[[u8; SEED_BYTES]]) -> io::Result<Self> {
+        let first = Self::new(seeds.first().copied())?;
+        for seed in seeds.iter().skip(1) {
+            let key = Arc::new(Self::new(Some(*seed))?);
+            first.lock_replacements().push(Replacement { key, removal_version: None });
+        }
+        Ok(first)
+    }
+
+    /// Returns the same key for each attempt that follows one removal.
+    pub(crate) fn create_replacement(&self, removal_version: u64) -> io::Result<PublicKey> {
+        let removal_version = Some(removal_version);
+        let key = Arc::new(Self::new(None)?);
+        let mut replacements = self.lock_replacements();
+        if let Some(last) = replacements.last().filter(|r| r.removal_version == removal_version) {
+            return Ok(last.key.public_key);
+        }
+        replacements.push(Replacement { key: key.clone(), removal_version });
+        Ok(key.public_key)
+    }
+
+    fn lock_replacements(&self) -> MutexGuard<'_, Vec<Replacement>> {
+        self.replacements.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns true if `verify` ran since the last call. An arbitrator's member task then yields to
@@ -44,9 +85,10 @@ impl SigningKey {
         self.was_verify_called.swap(false, Ordering::Relaxed)
     }
 
-    /// The seed is the private key, so it must be written nowhere but to the journal.
-    pub(crate) fn private_seed(&self) -> &[u8; 32] {
-        &self.seed
+    /// The seeds are the private keys, so they must be written nowhere but to the journal.
+    pub(crate) fn private_seeds(&self) -> Vec<[u8; SEED_BYTES]> {
+        let replacements = self.lock_replacements();
+        [self.seed].into_iter().chain(replacements.iter().map(|r| r.key.seed)).collect()
     }
 }
 
@@ -70,6 +112,10 @@ impl SignatureScheme for SigningKey {
     fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
         self.was_verify_called.store(true, Ordering::Relaxed);
         UnparsedPublicKey::new(&ED25519, &key.0).verify(bytes, signature.0.as_flattened()).is_ok()
+    }
+
+    fn replacement(&self, key: &PublicKey) -> Option<Arc<dyn SignatureScheme>> {
+        Some(self.lock_replacements().iter().find(|r| r.key.public_key == *key)?.key.clone())
     }
 }
 

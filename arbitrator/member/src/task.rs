@@ -4,6 +4,7 @@
 pub(crate) mod diagnostics;
 mod event_loop;
 mod key_list;
+mod key_replacement;
 pub(crate) mod links;
 mod writes;
 
@@ -158,6 +159,7 @@ pub struct MemberHandle {
     input_tx: mpsc::Sender<TaskInput>,
     _lease_runtime: Arc<PriorityRuntime>,
     counters: Arc<MemberCounters>,
+    signing_key: Arc<SigningKey>,
 }
 
 impl std::fmt::Debug for TaskInput {
@@ -180,8 +182,9 @@ impl MemberHandle {
         input: mpsc::Sender<TaskInput>,
         lease_runtime: Arc<PriorityRuntime>,
         counters: Arc<MemberCounters>,
+        signing_key: Arc<SigningKey>,
     ) -> Self {
-        Self { input_tx: input, _lease_runtime: lease_runtime, counters }
+        Self { input_tx: input, _lease_runtime: lease_runtime, counters, signing_key }
     }
 
     /// Waits for the command's outcome. No timeout is needed, because the protocol core has its

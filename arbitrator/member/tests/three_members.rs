@@ -358,6 +358,34 @@ async fn signing_key_survives_restart_before_founding() {
 }
 
 #[tokio::test]
+async fn replaced_signing_key_survives_restart() {
+    let cluster = TestCluster::new();
+    let in_ledger =
+        |m: &Member, _| Some(m.registry()?.member_key(m.cluster_and_member_id()?.1)?.key);
+    let mut keys = Vec::new();
+    for removal_version in 1..=2 {
+        let members = [0, 1, 2].map(|i| cluster.start_member(i));
+        // In the second round, paris gets a session only if it signs with the new key.
+        for running in &members {
+            wait_for_member_state("service", running, is_in_service).await;
+        }
+        let paris = &members[0].member;
+        keys.push(paris.inspect(in_ledger).await.flatten());
+        let outcome = paris.replace_signing_key(removal_version).await;
+        assert!(matches!(outcome, CommandOutcome::Done { .. }), "{outcome:?}");
+        keys.push(paris.inspect(in_ledger).await.flatten());
+        for running in members {
+            running.member.shutdown().await;
+            running.host.shut_down_link("test").await;
+        }
+        let are_ports_free = async || cluster.addresses.iter().all(|a| UdpSocket::bind(a).is_ok());
+        wait_for_async("the ports are free", Duration::from_secs(20), are_ports_free).await;
+    }
+    keys.dedup();
+    assert_eq!(keys.len(), 3, "{keys:?}");
+}
+
+#[tokio::test]
 async fn signing_keys_survive_ca_change_and_stay_private() {
     let mut cluster = TestCluster::new();
     let segments = |cluster: &TestCluster| -> Vec<_> {

@@ -307,6 +307,8 @@ pub enum Op {
     },
     RecordChange(Box<ChangeRecord>),
     SetKeyList(Box<KeyListUpdate>),
+    /// Holds a `Statement::ReplaceKey`, which the registry keeps as evidence for snapshots.
+    ReplaceKey(Box<SignedStatement>),
 }
 
 impl Op {
@@ -316,7 +318,7 @@ impl Op {
 
     fn memory_weight(&self) -> usize {
         match self {
-            Self::Signed(signed) => signed.memory_weight(),
+            Self::Signed(signed) | Self::ReplaceKey(signed) => signed.memory_weight(),
             Self::SetKeyList(update) => update.memory_weight(),
             Self::Data { .. } => limits::DATA_OP_WEIGHT,
             Self::RecordSite { update, .. } => update.memory_weight(),

@@ -223,6 +223,15 @@ impl FailoverController {
         }
     }
 
+    /// Signatures of a replaced key are worthless, so the votes must be requested again.
+    pub(crate) fn discard_evidence_from(&mut self, signer: MemberId) {
+        for tally in self.fence_vote_tallies.values_mut() {
+            tally.votes.remove(&signer);
+            tally.signed_votes.remove(&signer);
+        }
+        self.power_off_proofs.retain(|_, signed| signed.signer != signer);
+    }
+
     pub(crate) fn signed_vote(&self, vote: &FenceVote) -> Option<&SignedStatement> {
         self.fence_vote_tallies.get(&vote.target)?.signed_votes.get(&vote.voter)
     }

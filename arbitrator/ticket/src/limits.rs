@@ -50,6 +50,8 @@ pub const MAX_NOTE_BYTES: usize = 255;
 pub const MAX_CHANGES_PER_RECORD: usize = 32;
 /// The registry keeps this many records of the audit trail, for members that miss their entries.
 pub const MAX_TRAIL_ENTRIES: usize = 64;
+/// A member that has missed more replacements of one site's signing key must be admitted again.
+pub const MAX_KEPT_KEY_REPLACEMENTS: usize = 64;
 /// Enough for the certificates of about 200 machines.
 pub const MAX_KEY_LIST_BYTES: usize = 128 * 1024;
 /// The most forced revokes of one session, both running and completed. Every renewal response lists

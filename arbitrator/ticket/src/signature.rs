@@ -4,6 +4,7 @@
 //! [`SignatureScheme`].
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -38,9 +39,15 @@ impl fmt::Debug for Signature {
 
 /// A signature scheme with one member's private key. All methods are pure functions.
 pub trait SignatureScheme: fmt::Debug + Send + Sync {
+    /// The store's first key.
     fn public_key(&self) -> PublicKey;
     fn sign(&self, bytes: &[u8]) -> Signature;
     fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool;
+
+    /// The scheme for `key`, if the store has created it to replace an earlier key.
+    fn replacement(&self, _key: &PublicKey) -> Option<Arc<dyn SignatureScheme>> {
+        None
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -51,6 +58,15 @@ pub struct MemberKey {
     /// Taken from the owner's certificate.
     pub role: Role,
     pub key: PublicKey,
+}
+
+/// Replaces the signer's key, which a removed node of its site knows (Y1).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeyReplacement {
+    pub previous: PublicKey,
+    pub key: PublicKey,
+    /// The version of the key list that has removed the node.
+    pub removal_version: u64,
 }
 
 /// The list of the machines' TLS keys. The ledger orders its versions, and only the link reads it.
@@ -103,9 +119,14 @@ pub enum Statement {
     /// The signer received this key directly from its owner.
     Vouch(MemberKey),
     SetKeyList(Box<KeyListUpdate>),
+    ReplaceKey(KeyReplacement),
 }
 
 impl Statement {
+    pub(crate) fn as_key_replacement(&self) -> Option<&KeyReplacement> {
+        if let Self::ReplaceKey(replacement) = self { Some(replacement) } else { None }
+    }
+
     fn bytes_to_sign(&self, cluster: ClusterId, signer: MemberId) -> Vec<u8> {
         postcard::to_stdvec(&("tierce statement 1", cluster, signer, self))
             .expect("a statement has only plain data")
@@ -173,7 +194,8 @@ impl SignedProgress {
         Self { counters, incarnation, signature }
     }
 
-    /// Each store has its own key, so the signed bytes need not name the store.
+    /// Each store has its own first key, so the signed bytes need not name the store. A replacement
+    /// never signs them, because an older copy of the store could not verify that.
     fn bytes_to_sign(counters: StoreProgress, incarnation: Incarnation) -> Vec<u8> {
         postcard::to_stdvec(&("tierce store 1", counters, incarnation))
             .expect("counters are plain data")

@@ -496,7 +496,7 @@ fn rotate_certificate(ctx: &CliContext, args: &RotateArgs) -> Result<Exit, Failu
             (open_ca(ca)?.rotate_member_credentials(member).map_err(|e| pki_failure(&e))?, member)
         }
         (_, _, Some(dir)) => {
-            let renewed = block_on(join::renew_certificate(dir, &args.addresses))?;
+            let renewed = block_on(join::replace_key(dir, &args.addresses))?;
             (renewed.map_err(|e| join_failure(&e))?, dir)
         }
         _ => {
@@ -602,7 +602,8 @@ pub(crate) fn join_failure(e: &JoinError) -> Failure {
             codes::UNAVAILABLE
         }
         JoinError::InvalidAddresses(_) => codes::USAGE,
-        JoinError::Refused(JoinRefusal::Expired) => codes::INVITATION_EXPIRED,
+        JoinError::Refused(JoinRefusal::NotListed) => codes::INVALID_STATE,
+        JoinError::Refused(JoinRefusal::Expired | JoinRefusal::Voided) => codes::INVITATION_EXPIRED,
         JoinError::Refused(JoinRefusal::UnknownSecret) => codes::NOT_FOUND,
         _ => codes::ERROR,
     };

@@ -13,6 +13,8 @@ pub(crate) enum KeyListError {
     TooLarge,
     #[error("the ledger has not confirmed the change: {0}")]
     NotCommitted(String),
+    #[error("the list of keys cannot be stored: {0}")]
+    NotStored(#[from] LinkError),
 }
 
 /// A failure to update this member's certificate or revocation list.

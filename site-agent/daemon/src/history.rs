@@ -454,6 +454,7 @@ pub(crate) fn describe_event(
         }
         RegistryEvent::SiteDeclared { site, state } => (None, format!("{site} declared {state}")),
         RegistryEvent::KeyAdded { member } => (None, format!("{member} has a signing key")),
+        RegistryEvent::KeyReplaced { member } => (None, format!("{member} has a new signing key")),
         RegistryEvent::Forged { forgery: detail, .. } => {
             (None, format!("refused as forged: {detail}"))
         }

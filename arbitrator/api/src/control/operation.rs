@@ -176,6 +176,8 @@ pub enum ControlOp {
     /// Ends all trust in a former node of this site, and replaces the secrets that it knew.
     RetireNode {
         node: String,
+        /// Otherwise the node must have a listed key, so that a typing error replaces no secret.
+        was_in_cib: bool,
     },
     /// This site creates a new certificate authority and moves all members to it. If the site of
     /// the old authority is not connected, it is removed.

@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::setup::Invitation;
 use super::{
-    CredentialRequest, CredentialResponse, JOIN_ALPN, JoinRefusal, JoinString, validate_addresses,
+    CredentialRequest, CredentialResponse, JOIN_ALPN, JoinRefusal, JoinString, SecretProof,
+    validate_addresses,
 };
 use crate::error::{LinkError, Refusal};
 use crate::identity::Tenant;
@@ -82,7 +83,7 @@ impl Diagnose for JoinError {
             Self::WrongCa { address } => Diagnosis::new(format!(
                 "{address} presented a certificate that the tenant's authority did not sign"
             ))
-            .with_effect("the secret was not sent")
+            .with_effect("no request was sent")
             .with_remedy(remedy!("check the address, or ask for a new join string")),
             Self::HandshakeRefused { address, refusal } => {
                 Diagnosis::new(format!("{address} refused: {}", refusal.as_str()))
@@ -128,7 +129,7 @@ pub async fn join_replacing_key(
     let (key, csr) = generate_key_and_csr()?;
     let request = CredentialRequest::Join {
         identity: invitation.identity.clone(),
-        secret: invitation.secret.clone(),
+        proof: invitation.secret.prove_request(&csr),
         csr,
     };
     let trust = || ServerTrust::PinnedCa {
@@ -138,6 +139,10 @@ pub async fn join_replacing_key(
     let (response, address) =
         request_from_any_address(&invitation.addresses, tenant, &trust, None, &request).await?;
     let grant = VerifiedCertificate::from_response(response, &address)?;
+    let expected = invitation.secret.verifier().prove_grant(&grant.cert, grant.key_list.as_ref());
+    if grant.proof != Some(expected) {
+        return Err(JoinError::InvalidResponse { address, reason: "it is not from the authority" });
+    }
     if Fingerprint::of_public_key(&grant.ca) != invitation.ca_fingerprint {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
@@ -184,15 +189,15 @@ pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> 
 ///
 /// Fails if `dir` cannot be read or written, no server is reachable, the renewal is refused, or the
 /// returned certificate does not match the request.
-pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
+pub async fn replace_key(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
     replace_machine_key(dir, None, addresses).await
 }
 
-/// Like [`renew_certificate`]. `node` gives a node that shared its site's key a key of its own.
+/// Like [`replace_key`]. `node` gives a node that shared its site's key a key of its own.
 ///
 /// # Errors
 ///
-/// Fails like `renew_certificate`.
+/// Fails like `replace_key`.
 pub async fn replace_machine_key(
     dir: &Path,
     node: Option<String>,
@@ -201,7 +206,7 @@ pub async fn replace_machine_key(
     let tls = load_tls(dir).await?;
     let (key, csr) = generate_key_and_csr()?;
     let (response, address) =
-        request_as_member(&tls, addresses, &CredentialRequest::Renew { node, csr }).await?;
+        request_as_member(&tls, addresses, &CredentialRequest::ReplaceKey { node, csr }).await?;
     let mut grant = VerifiedCertificate::from_response(response, &address)?;
     // Any member could have answered, and only the ledger may change a member's list.
     grant.key_list = None;
@@ -306,14 +311,17 @@ struct VerifiedCertificate {
     ca: Vec<u8>,
     crl: Option<Vec<u8>>,
     key_list: Option<KeyList>,
+    proof: Option<SecretProof>,
     info: CertInfo,
 }
 
 impl VerifiedCertificate {
     fn from_response(response: CredentialResponse, address: &str) -> Result<Self, JoinError> {
         let invalid = |reason| JoinError::InvalidResponse { address: address.to_owned(), reason };
-        let (cert, ca, crl, key_list) = match response {
-            CredentialResponse::Granted { cert, ca, crl, key_list } => (cert, ca, crl, key_list),
+        let (cert, ca, crl, key_list, proof) = match response {
+            CredentialResponse::Granted { cert, ca, crl, key_list, proof } => {
+                (cert, ca, crl, key_list.map(|list| *list), proof)
+            }
             CredentialResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
             _ => {
                 return Err(invalid("expected a certificate"));
@@ -328,8 +336,7 @@ impl VerifiedCertificate {
         if !is_signed {
             return Err(invalid("the authority did not sign the certificate"));
         }
-        let key_list = key_list.filter(|list| list.has_authority(&ca));
-        Ok(Self { cert, ca, crl, key_list, info })
+        Ok(Self { cert, ca, crl, key_list, proof, info })
     }
 
     fn write_credentials(
@@ -353,7 +360,7 @@ impl VerifiedCertificate {
             &cert_pem,
             &key_pem,
             self.crl.as_deref(),
-            self.key_list.as_ref(),
+            self.key_list.as_ref().filter(|list| list.has_authority(&self.ca)),
         )?;
         Ok(self.info)
     }
@@ -386,7 +393,7 @@ async fn request_as_member(
 }
 
 /// Tries the addresses in order, and returns the first response with its address. Any response is
-/// final: a secret that one server refused is not offered to the next.
+/// final.
 async fn request_from_any_address(
     addresses: &[String],
     tenant: &Tenant,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
 use crate::pki::KeyList;
-use crate::pki::invitation::{JoinRefusal, Secret};
+use crate::pki::invitation::{JoinRefusal, SecretProof};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CredentialRequest {
@@ -13,12 +13,12 @@ pub enum CredentialRequest {
     Join {
         /// Must match the identity that was invited.
         identity: Identity,
-        secret: Secret,
+        proof: SecretProof,
         /// A DER-encoded certificate signing request. Only its public key is used.
         csr: Vec<u8>,
     },
     /// Requests a certificate for a key that replaces the client's key.
-    Renew {
+    ReplaceKey {
         /// Set by a node that has shared its site's key so far.
         node: Option<String>,
         /// A DER-encoded certificate signing request. Only its public key is used.
@@ -45,7 +45,9 @@ pub enum CredentialResponse {
         ca: Vec<u8>,
         /// The DER-encoded certificate revocation list, or `None` if nothing was ever revoked.
         crl: Option<Vec<u8>>,
-        key_list: Option<KeyList>,
+        key_list: Option<Box<KeyList>>,
+        /// Set in the response to `Join`.
+        proof: Option<SecretProof>,
     },
     /// The DER-encoded certificate revocation list, or `None` if nothing was ever revoked.
     Crl(Option<Vec<u8>>),
@@ -94,13 +96,14 @@ fn decode_exact<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
 mod tests {
     use super::*;
     use crate::Role;
+    use crate::pki::invitation::Secret;
     use tierce_tests::fuzz;
 
     #[test]
     fn messages_round_trip_and_trailing_bytes_are_rejected() {
         let identity = Identity::new("t", Role::Site, "a").unwrap();
-        let request =
-            CredentialRequest::Join { identity, secret: Secret([1; 32]), csr: vec![1, 2, 3] };
+        let proof = Secret([1; 32]).prove_request(&[1, 2, 3]);
+        let request = CredentialRequest::Join { identity, proof, csr: vec![1, 2, 3] };
         let mut bytes = request.encode().unwrap();
         assert_eq!(CredentialRequest::decode(&bytes), Some(request));
         bytes.push(0);
@@ -112,16 +115,17 @@ mod tests {
     #[test]
     fn any_bytes_are_a_join_message_or_an_error() {
         let identity = Identity::new("t", Role::Site, "a").unwrap();
-        let secret = Secret([1; 32]);
+        let proof = Secret([1; 32]).prove_request(&[1, 2, 3]);
         let invited = Box::new(identity.clone());
         let samples = vec![
-            CredentialRequest::Join { identity, secret, csr: vec![1, 2, 3] }.encode().unwrap(),
-            CredentialRequest::Renew { node: None, csr: vec![7; 40] }.encode().unwrap(),
+            CredentialRequest::Join { identity, proof, csr: vec![1, 2, 3] }.encode().unwrap(),
+            CredentialRequest::ReplaceKey { node: None, csr: vec![7; 40] }.encode().unwrap(),
             CredentialResponse::Granted {
                 cert: vec![1],
                 ca: vec![2],
                 crl: Some(vec![3]),
                 key_list: None,
+                proof: None,
             }
             .encode()
             .unwrap(),

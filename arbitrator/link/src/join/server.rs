@@ -146,8 +146,8 @@ fn answer_credential_request(
                 claimed.map_or_else(CredentialResponse::Refused, CredentialResponse::Setup),
             );
         }
-        (Some(CredentialRequest::Join { identity, secret, csr }), _) => {
-            ca?.redeem_invitation(&secret, &identity, &csr)
+        (Some(CredentialRequest::Join { identity, proof, csr }), _) => {
+            ca?.redeem_invitation(&proof, &identity, &csr)
         }
         // No client certificate is required: the CRL is signed and public, and a revoked member has
         // no valid certificate to show.
@@ -155,11 +155,12 @@ fn answer_credential_request(
             Ok(crl) => return Some(CredentialResponse::Crl(crl)),
             Err(_) => Err(JoinRefusal::Internal),
         },
-        (Some(CredentialRequest::Renew { .. } | CredentialRequest::InviteNode { .. }), None) => {
-            Err(JoinRefusal::NoCertificate)
-        }
-        (Some(CredentialRequest::Renew { node, csr }), Some(client_cert)) => {
-            ca?.renew_certificate(client_cert, node.as_deref(), &csr)
+        (
+            Some(CredentialRequest::ReplaceKey { .. } | CredentialRequest::InviteNode { .. }),
+            None,
+        ) => Err(JoinRefusal::NoCertificate),
+        (Some(CredentialRequest::ReplaceKey { node, csr }), Some(client_cert)) => {
+            ca?.replace_key(client_cert, node.as_deref(), &csr)
         }
         (Some(CredentialRequest::InviteNode { node, ttl }), Some(client_cert)) => {
             // The client enters the address at which it has reached this server.
@@ -173,8 +174,8 @@ fn answer_credential_request(
         }
     };
     Some(match granted {
-        Ok(CertificateGrant { cert_der: cert, ca_cert_der: ca, crl_der: crl, key_list }) => {
-            CredentialResponse::Granted { cert, ca, crl, key_list }
+        Ok(CertificateGrant { cert_der: cert, ca_cert_der: ca, crl_der: crl, key_list, proof }) => {
+            CredentialResponse::Granted { cert, ca, crl, key_list: key_list.map(Box::new), proof }
         }
         Err(refusal) => CredentialResponse::Refused(refusal),
     })

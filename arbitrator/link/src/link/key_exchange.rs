@@ -1,7 +1,8 @@
 //! Keeps the nodes of one site in step, although only the active node reads the ledger.
 //!
-//! Two nodes swap their key lists, and the newer list wins. Each also tells the other what it would
-//! like to have listed. A node that lacks the ring's new key gets it in the response.
+//! Two nodes swap their key lists, and the newer list wins if its endorser is trusted. Each also
+//! tells the other what it would like to have listed. The response has the part of the ring's key
+//! that has changed with the last removal of a node.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::alpn::KEY_EXCHANGE_ALPN;
 use crate::error::Refusal;
 use crate::identity::Tenant;
 use crate::limits::{KEY_EXCHANGE_TIMEOUT, MAX_KEYS_PER_MEMBER};
-use crate::pki::{AuthorityLocation, Certificate, Fingerprint, KeyList};
+use crate::pki::{AuthorityLocation, Certificate, KeyList, KeyListSource};
 use crate::request_client::{RequestClient, RequestError, RequestProtocol};
 use crate::sync::lock;
 use crate::tls::TenantTls;
@@ -51,24 +52,27 @@ struct Message {
     key_list: Option<KeyList>,
     offer: Option<NodeOffer>,
     /// Only in a response.
-    ring_key: Option<Vec<u8>>,
+    ring_key_suffix: Option<RingKeySuffix>,
 }
+
+/// The random end of a ring's key. It is useless without the beginning, which never changes.
+pub type RingKeySuffix = [u8; 32];
 
 /// A process that has nodes serves one tenant, so this is not kept for each tenant.
 #[derive(Default)]
 pub(super) struct KeyExchangeState {
     local_offer: Option<NodeOffer>,
-    ring_key: Option<Vec<u8>>,
+    ring_key_suffix: Option<RingKeySuffix>,
     /// The last offer of each node, oldest first.
     received_offers: Vec<NodeOffer>,
 }
 
 impl Link {
-    /// Sets what this node tells the other nodes. They get `ring_key` only while the key list
-    /// names it.
-    pub fn set_node_offer(&self, offer: NodeOffer, ring_key: Option<Vec<u8>>) {
+    /// Sets what this node tells the other nodes. The key list must already
+    /// exclude all nodes that must not get `ring_key_suffix`.
+    pub fn set_node_offer(&self, offer: NodeOffer, ring_key_suffix: Option<RingKeySuffix>) {
         let mut state = lock(&self.inner.key_exchange);
-        (state.local_offer, state.ring_key) = (Some(offer), ring_key);
+        (state.local_offer, state.ring_key_suffix) = (Some(offer), ring_key_suffix);
     }
 
     /// Returns the offers that other nodes have made since the last call.
@@ -77,7 +81,7 @@ impl Link {
     }
 
     /// Swaps lists and offers with the node of this site at `address` (`host:port`). Returns the
-    /// ring's key that the list names, if that node has it.
+    /// suffix of that node's ring key, which the caller must check against the list.
     ///
     /// # Errors
     ///
@@ -86,7 +90,7 @@ impl Link {
         &self,
         tenant: &Tenant,
         address: &str,
-    ) -> Result<Option<Vec<u8>>, RequestError> {
+    ) -> Result<Option<RingKeySuffix>, RequestError> {
         let unknown = || RequestError::Refused(Refusal::UnknownTenant);
         let tls = self.inner.tenants.get(tenant).ok_or_else(unknown)?;
         let (client, site) = (RequestClient(tls.clone()), &tls.local_cert.identity);
@@ -94,15 +98,8 @@ impl Link {
         let response = client.request_on_new_connection(&PROTOCOL, site, address, request).await?;
         let response = postcard::from_bytes(&response)
             .map_err(|_| RequestError::InvalidResponse("malformed message"))?;
-        let ring_key = receive_message(&self.inner, &tls, response).await;
-        let tls = self.inner.tenants.get(tenant).ok_or_else(unknown)?;
-        Ok(ring_key.filter(|key| is_listed_ring_key(&tls, key)))
+        Ok(receive_message(&self.inner, &tls, response).await)
     }
-}
-
-fn is_listed_ring_key(tls: &TenantTls, key: &[u8]) -> bool {
-    let listed = tls.key_list.as_ref().and_then(|l| l.ring_key(&tls.local_cert.identity.name));
-    listed == Some(Fingerprint::compute(key))
 }
 
 fn encode_message(state: &LinkState, tls: &TenantTls, is_response: bool) -> Vec<u8> {
@@ -110,17 +107,16 @@ fn encode_message(state: &LinkState, tls: &TenantTls, is_response: bool) -> Vec<
     let message = Message {
         key_list: tls.key_list.as_deref().cloned(),
         offer: exchange.local_offer.clone(),
-        ring_key: exchange.ring_key.clone().filter(|k| is_response && is_listed_ring_key(tls, k)),
+        ring_key_suffix: exchange.ring_key_suffix.filter(|_| is_response),
     };
     postcard::to_stdvec(&message).unwrap_or_default()
 }
 
-/// Returns the ring's key in the message, unchecked.
 async fn receive_message(
     state: &Arc<LinkState>,
     tls: &TenantTls,
     message: Message,
-) -> Option<Vec<u8>> {
+) -> Option<RingKeySuffix> {
     let site = &tls.local_cert.identity;
     if let Some(offer) = message.offer.filter(|offer| offer.certificate.info.identity == *site) {
         let offers = &mut lock(&state.key_exchange).received_offers;
@@ -132,11 +128,11 @@ async fn receive_message(
     }
     let known_version = tls.key_list.as_ref().map_or(0, |list| list.version());
     if let Some(list) = message.key_list.filter(|list| list.version() > known_version)
-        && let Err(error) = state.adopt_key_list(&site.tenant, list).await
+        && let Err(error) = state.adopt_key_list(&site.tenant, list, KeyListSource::Node).await
     {
         tracing::warn!("cannot store the list of keys: {error}");
     }
-    message.ring_key
+    message.ring_key_suffix
 }
 
 /// The caller must have authenticated the client as a machine of this site.

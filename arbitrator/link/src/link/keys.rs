@@ -9,7 +9,9 @@ use super::state::LinkState;
 use crate::error::{DisconnectReason, LinkError, Refusal, RefusedBy};
 use crate::identity::{Identity, Name, Role, Tenant};
 use crate::join::run_blocking;
-use crate::pki::{Ca, CertInfo, Certificate, Fingerprint, KeyList, PkiError, adopt_key_list};
+use crate::pki::{
+    Ca, CertInfo, Certificate, Fingerprint, KeyList, KeyListSource, PkiError, adopt_key_list,
+};
 use crate::sync::lock;
 use crate::tls::TenantTls;
 
@@ -57,14 +59,19 @@ impl Link {
         self.inner.served_authority(tenant)
     }
 
-    /// Stores a committed list, with this machine's renewed certificate, and enforces it. An older
-    /// list has no effect.
+    /// Stores a list, with this machine's renewed certificate, and enforces it. A list that does not
+    /// meet the conditions of its `source` has no effect.
     ///
     /// # Errors
     ///
     /// Fails if the tenant is not served, or its directory cannot be read or written.
-    pub async fn adopt_key_list(&self, tenant: &Tenant, list: KeyList) -> Result<(), LinkError> {
-        self.inner.adopt_key_list(tenant, list).await
+    pub async fn adopt_key_list(
+        &self,
+        tenant: &Tenant,
+        list: KeyList,
+        source: KeyListSource,
+    ) -> Result<(), LinkError> {
+        self.inner.adopt_key_list(tenant, list, source).await
     }
 
     /// The certificates that the connected arbitrators have presented.
@@ -120,11 +127,12 @@ impl LinkState {
         self: &Arc<Self>,
         tenant: &Tenant,
         list: KeyList,
+        source: KeyListSource,
     ) -> Result<(), LinkError> {
         let (state, tenant) = (self.clone(), tenant.clone());
         run_blocking(move || {
             let unknown = || LinkError::UnknownTenant(tenant.clone());
-            adopt_key_list(&state.tenants.get(&tenant).ok_or_else(unknown)?.pki_dir, &list)?;
+            adopt_key_list(&state.tenants.get(&tenant).ok_or_else(unknown)?.pki_dir, list, source)?;
             state.reload_tenant(&tenant)?;
             Ok(state.copy_key_list_to_authority(&tenant)?)
         })

@@ -2,14 +2,16 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use aws_lc_rs::{constant_time, rand};
+use aws_lc_rs::rand;
 use rcgen::CertificateSigningRequestParams;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 use tierce_remedy::Diagnose;
 
 use super::crl::certificate_pem;
-use super::invitation::{JoinRefusal, JoinString, Secret, validate_addresses};
+use super::invitation::{
+    JoinRefusal, JoinString, Secret, SecretProof, SecretVerifier, validate_addresses,
+};
 use super::ledger::{CaLedger, CaLedgerEntry, Redemption};
 use super::x509::{Subject, random_serial, sha256_hex, unix_now};
 use super::{Ca, CertInfo, KeyList, KeyStanding, PkiError};
@@ -24,6 +26,8 @@ pub struct CertificateGrant {
     /// `None` if nothing was ever revoked.
     pub crl_der: Option<Vec<u8>>,
     pub key_list: Option<KeyList>,
+    /// Set in the response to an invitation.
+    pub proof: Option<SecretProof>,
 }
 
 impl Ca {
@@ -64,8 +68,8 @@ impl Ca {
         if let Some(owner) = ledger.find_name_conflict(&identity, now) {
             return Err(PkiError::NameTaken { owner: owner.clone() });
         }
-        let mut secret = [0; 32];
-        rand::fill(&mut secret).map_err(PkiError::crypto_error_mapper("generating a secret"))?;
+        let mut secret = Secret([0; 32]);
+        rand::fill(&mut secret.0).map_err(PkiError::crypto_error_mapper("generating a secret"))?;
         let expires = now.saturating_add(ttl.as_secs());
         ledger.cancel_invitations(|invited, machine, _| (invited, machine) == (&identity, node))?;
         ledger.append(&[CaLedgerEntry::Invited {
@@ -73,7 +77,7 @@ impl Ca {
             identity: identity.clone(),
             node: node.map(str::to_owned),
             lineage: self.new_lineage(&ledger),
-            hash: sha256_hex(&secret),
+            hash: secret.verifier().0,
             expires,
             addresses: addresses.to_vec(),
         }])?;
@@ -81,7 +85,7 @@ impl Ca {
             identity,
             addresses: addresses.to_vec(),
             ca_fingerprint: self.fingerprint(),
-            secret: Secret(secret),
+            secret,
             expires_at: UNIX_EPOCH + Duration::from_secs(expires),
         })
     }
@@ -91,11 +95,11 @@ impl Ca {
     ///
     /// # Errors
     ///
-    /// Refuses an unknown, used or expired secret, an identity other than the invited one, and a
+    /// Refuses an unknown, used, void or expired secret, an identity other than the invited one, and a
     /// malformed CSR. Ledger and signing failures yield `Internal`.
     pub fn redeem_invitation(
         &self,
-        secret: &Secret,
+        proof: &SecretProof,
         claimed: &Identity,
         csr: &[u8],
     ) -> Result<CertificateGrant, JoinRefusal> {
@@ -104,9 +108,9 @@ impl Ca {
         }
         let request = parse_csr(csr)?;
         let mut ledger = self.open_reconciled_ledger().map_err(log_as_internal_refusal)?;
-        let hash = sha256_hex(&secret.0);
-        let (invited, expires) =
-            find_invitation(&ledger, &hash).ok_or(JoinRefusal::UnknownSecret)?;
+        let (invited, verifier, expires) =
+            find_invitation(&ledger, proof, csr).ok_or(JoinRefusal::UnknownSecret)?;
+        let hash = verifier.0.clone();
         let (now, csr_hash) = (unix_now(), sha256_hex(csr));
         let redemption = ledger.find_redemption(&hash).filter(|first| first.csr_hash == csr_hash);
         if redemption.is_none() && ledger.is_invitation_used(&hash) {
@@ -121,6 +125,10 @@ impl Ca {
         let cert = if let Some(Redemption { cert_pem, .. }) = redemption {
             let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes());
             cert.map_err(|_| JoinRefusal::Internal)?.to_vec()
+        } else if KeyList::load(&self.dir)
+            .is_some_and(|l| l.is_void(&claimed.name, invited.lineage))
+        {
+            return Err(JoinRefusal::Voided);
         } else {
             let cert = self.certify_request(&mut ledger, invited, &request)?;
             // A crash before this entry leaves the invitation open, but nobody has the certificate.
@@ -130,7 +138,9 @@ impl Ca {
             cert
         };
         drop(ledger);
-        self.bundle_with_ca_and_crl(cert)
+        let grant = self.bundle_with_ca_and_crl(cert)?;
+        let proof = Some(verifier.prove_grant(&grant.cert_der, grant.key_list.as_ref()));
+        Ok(CertificateGrant { proof, ..grant })
     }
 
     /// Lets the node with `client_cert` invite another node of its site.
@@ -153,9 +163,9 @@ impl Ca {
     ///
     /// # Errors
     ///
-    /// Refuses a revoked or retired key, another tenant, a malformed CSR, and a machine that has
-    /// used up its quota. Ledger and signing failures yield `Internal`.
-    pub fn renew_certificate(
+    /// Refuses a revoked, retired or unlisted key, another tenant, a malformed CSR, and a machine
+    /// that has used up its quota. Ledger and signing failures yield `Internal`.
+    pub fn replace_key(
         &self,
         client_cert: &CertInfo,
         node: Option<&str>,
@@ -164,6 +174,14 @@ impl Ca {
         let request = parse_csr(csr)?;
         node.map_or(Ok(()), |node| ensure_valid_node(client_cert, node))?;
         let mut ledger = self.authorize_request(client_cert)?;
+        // Otherwise a thief could stay one key ahead of the machine that it has robbed.
+        let is_unlisted = |list: KeyList| {
+            !list.is_listed(client_cert)
+                && list.certificates_of(&client_cert.identity.name).next().is_some()
+        };
+        if KeyList::load(&self.dir).is_some_and(is_unlisted) {
+            return Err(JoinRefusal::NotListed);
+        }
         let subject = self.successor_subject(&ledger, client_cert, node);
         if ledger.is_over_certificate_quota(&subject, unix_now()) {
             return Err(JoinRefusal::OverQuota);
@@ -210,29 +228,25 @@ impl Ca {
             ca_cert_der: self.cert_der.to_vec(),
             crl_der: crl,
             key_list: KeyList::load(&self.dir),
+            proof: None,
         })
     }
 }
 
-/// Compares all hashes in constant time, so that timing reveals nothing about the secret. Returns
-/// the invited machine and the expiry in Unix seconds.
-fn find_invitation(ledger: &CaLedger, hash: &str) -> Option<(Subject, u64)> {
-    let mut found = None;
-    for entry in &ledger.entries {
-        let CaLedgerEntry::Invited { identity, node, lineage, hash: stored_hash, expires, .. } =
-            entry
-        else {
-            continue;
+/// Returns the invited machine, the invitation's verifier, and its expiry in Unix seconds.
+fn find_invitation(
+    ledger: &CaLedger,
+    proof: &SecretProof,
+    csr: &[u8],
+) -> Option<(Subject, SecretVerifier, u64)> {
+    ledger.entries.iter().find_map(|entry| {
+        let CaLedgerEntry::Invited { identity, node, lineage, hash, expires, .. } = entry else {
+            return None;
         };
-        let same = constant_time::verify_slices_are_equal(stored_hash.as_bytes(), hash.as_bytes());
-        if same.is_ok() {
-            found = Some((
-                Subject { identity: identity.clone(), node: node.clone(), lineage: *lineage },
-                *expires,
-            ));
-        }
-    }
-    found
+        let verifier = SecretVerifier(hash.clone());
+        let subject = Subject { identity: identity.clone(), node: node.clone(), lineage: *lineage };
+        (verifier.prove_request(csr) == *proof).then_some((subject, verifier, *expires))
+    })
 }
 
 fn ensure_valid_node(client_cert: &CertInfo, node: &str) -> Result<(), JoinRefusal> {

@@ -8,12 +8,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use data_encoding::BASE64URL_NOPAD;
+use aws_lc_rs::hmac;
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_remedy::{Diagnose, Diagnosis, Verb, remedy};
 
-use super::Fingerprint;
+use super::{Fingerprint, KeyList};
 use crate::identity::Identity;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES_PER_LIST, MAX_JOIN_STRING_BYTES};
 
@@ -32,13 +33,55 @@ impl fmt::Debug for Secret {
     }
 }
 
+impl Secret {
+    /// What the authority stores in place of the secret.
+    pub(crate) fn verifier(&self) -> SecretVerifier {
+        SecretVerifier(HEXLOWER.encode(&Fingerprint::compute(&self.0).0))
+    }
+
+    /// Shows the authority that the owner of this secret has made the signing request `csr`.
+    pub fn prove_request(&self, csr: &[u8]) -> SecretProof {
+        self.verifier().prove_request(csr)
+    }
+}
+
+/// The SHA-256 of a [`Secret`], in hexadecimal. Neither of them is ever sent, because a removed
+/// machine with a certificate of the authority may answer at an invitation's address.
+pub(crate) struct SecretVerifier(pub(crate) String);
+
+impl SecretVerifier {
+    pub(crate) fn prove_request(&self, csr: &[u8]) -> SecretProof {
+        self.prove(&[b"request ", csr])
+    }
+
+    /// Covers the key list, which the authority's signature does not.
+    pub(crate) fn prove_grant(&self, cert_der: &[u8], key_list: Option<&KeyList>) -> SecretProof {
+        self.prove(&[b"grant ", cert_der, &key_list.map(KeyList::encode).unwrap_or_default()])
+    }
+
+    fn prove(&self, parts: &[&[u8]]) -> SecretProof {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
+        SecretProof(hmac::sign(&key, &parts.concat()).as_ref().to_vec())
+    }
+}
+
+/// An HMAC of one message, keyed by an invitation's secret. It compares in constant time.
+#[derive(Debug, Clone, Eq, Serialize, Deserialize)]
+pub struct SecretProof(Vec<u8>);
+
+impl PartialEq for SecretProof {
+    fn eq(&self, other: &Self) -> bool {
+        aws_lc_rs::constant_time::verify_slices_are_equal(&self.0, &other.0).is_ok()
+    }
+}
+
 /// A bearer credential: anyone who has it can join once as `identity`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinString {
     pub identity: Identity,
     /// The `host:port` of members that serve joins, tried in this order.
     pub addresses: Vec<String>,
-    /// The client checks the server against this fingerprint before it sends the secret.
+    /// The client checks the server against this fingerprint before it sends a request.
     pub ca_fingerprint: Fingerprint,
     pub secret: Secret,
     pub expires_at: SystemTime,
@@ -152,11 +195,15 @@ pub enum JoinRefusal {
     /// The request or its CSR cannot be decoded, or the CSR's signature is invalid.
     BadRequest,
     Revoked,
-    /// A renewal was requested without a client certificate.
+    /// A new key was requested without a client certificate.
     NoCertificate,
     /// A storage or signing failure on the server. The details are not sent to the client.
     Internal,
     OverQuota,
+    /// The ledger does not list the client's key yet.
+    NotListed,
+    /// The site has retired a key since the invitation was made.
+    Voided,
 }
 
 impl Diagnose for JoinRefusal {
@@ -185,11 +232,17 @@ impl Diagnose for JoinRefusal {
             Self::Revoked => Diagnosis::new("the certificate is revoked, or its key is retired")
                 .with_remedy(remedy!("ask the tenant's operator for a new join string")),
             Self::NoCertificate => {
-                Diagnosis::new("a renewal needs the member's current certificate")
+                Diagnosis::new("a new key needs the member's current certificate")
                     .with_remedy(remedy!("use a join string instead"))
             }
             Self::OverQuota => Diagnosis::new("this member has had too many certificates today")
                 .with_remedy(remedy!("keep the current key, or try again tomorrow")),
+            Self::NotListed => Diagnosis::new("the ledger does not list this machine's key yet")
+                .with_remedy(remedy!("start its agent, wait for a majority, and try again")),
+            Self::Voided => {
+                Diagnosis::new("the site has removed a node or replaced a key since the invitation")
+                    .with_remedy(remedy!("create a new one with `{}`", Verb::Invite))
+            }
             Self::Internal => Diagnosis::new("the authority cannot sign now")
                 .with_remedy(remedy!("see the log on the machine that hosts the authority")),
         }

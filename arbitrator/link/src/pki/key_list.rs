@@ -2,21 +2,28 @@
 //!
 //! A listed key is trusted whatever the dates and the issuer of its certificate. So neither a
 //! wrong clock nor a lost authority can keep members apart. A certificate only introduces a key
-//! that is not listed yet, and its [`Lineage`](super::Lineage) tells a new key from a retired one.
+//! that is not listed yet, and its [`Lineage`] tells a new key from a retired one.
 //! See decision 0084.
+//!
+//! A machine signs each list that it reads from the ledger. The signature stays with the list, so a
+//! node that was fooled by a removed one cannot fool the others in turn.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
 
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use rustls::SignatureScheme;
 use serde::{Deserialize, Serialize};
 use tierce_sys::fs::AtomicWrite;
 
 use super::cert::is_renewal_due;
-use super::{CertInfo, Fingerprint, KEY_LIST_FILE, PkiError, is_signed_by};
+use super::{
+    CertInfo, Fingerprint, KEY_LIST_FILE, Lineage, MemberCredentials, PkiError, is_signed_by,
+};
 use crate::error::io_error_at_path;
 use crate::files;
-use crate::identity::Name;
+use crate::identity::{Name, Role};
 use crate::limits::{MAX_KEYS_PER_MEMBER, MAX_REMEMBERED_REMOVED_MEMBERS};
 
 /// A member's certificate. Having one does not imply that it is trusted.
@@ -67,12 +74,14 @@ struct MemberKeys {
     certificates: Vec<Certificate>,
     /// Several machines may have certificates without a node's name, as Pacemaker's nodes do.
     has_nodes: bool,
-    /// The version in which a machine was last removed. Earlier invitations are void, because that
-    /// machine may have obtained them under any node's name.
+    /// The version in which a key was last retired. Earlier invitations are void, because whoever
+    /// has that key may have obtained them under any node's name.
     min_list_version: u64,
+    /// The version in which a node was last removed, or zero.
+    node_removed_in: u64,
     /// The version in which the whole member was removed, until it has a key again.
     removed_in: Option<u64>,
-    /// The SHA-256 of the random key that the site's ring must change to.
+    /// The SHA-256 of the key that the site's ring has got since then.
     ring_key: Option<Fingerprint>,
 }
 
@@ -94,12 +103,23 @@ pub struct KeyList {
     pub(crate) authority: Vec<u8>,
     pub authority_location: Option<AuthorityLocation>,
     members: BTreeMap<Name, MemberKeys>,
+    /// Absent in the ledger itself.
+    endorsement: Option<Endorsement>,
+}
+
+/// A machine's word that it has read a list from the ledger.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Endorsement {
+    certificate: Certificate,
+    /// ECDSA with the certificate's key, in ASN.1.
+    signature: Vec<u8>,
 }
 
 impl KeyList {
     /// An empty list of version 0, for the authority with this DER certificate.
     pub fn new(authority: Vec<u8>) -> Self {
-        Self { version: 0, authority, authority_location: None, members: BTreeMap::new() }
+        let members = BTreeMap::new();
+        Self { version: 0, authority, authority_location: None, members, endorsement: None }
     }
 
     pub fn version(&self) -> u64 {
@@ -122,6 +142,11 @@ impl KeyList {
         self.members.get(site)?.ring_key
     }
 
+    /// The version that has last removed a node of `site`, which must then replace its secrets.
+    pub fn last_node_removal(&self, site: &Name) -> Option<u64> {
+        Some(self.members.get(site)?.node_removed_in).filter(|version| *version > 0)
+    }
+
     pub(crate) fn is_member_removed(&self, name: &Name) -> bool {
         self.members.get(name).is_some_and(|member| member.removed_in.is_some())
     }
@@ -142,9 +167,14 @@ impl KeyList {
         match listed {
             Some(listed) if cert.lineage <= listed => KeyStanding::Retired,
             Some(listed) if cert.lineage.has_same_invitation(listed) => KeyStanding::Successor,
-            _ if cert.lineage.list_version < member.min_list_version => KeyStanding::Retired,
+            _ if self.is_void(&cert.identity.name, cert.lineage) => KeyStanding::Retired,
             _ => KeyStanding::Unlisted,
         }
+    }
+
+    /// True if a new key of `member` with this lineage would count as retired.
+    pub(super) fn is_void(&self, member: &Name, lineage: Lineage) -> bool {
+        self.members.get(member).is_some_and(|m| lineage.list_version < m.min_list_version)
     }
 
     pub fn is_listed(&self, cert: &CertInfo) -> bool {
@@ -164,7 +194,50 @@ impl KeyList {
     #[must_use]
     pub fn next_version(&self) -> Self {
         let known = self.certificates().map(|c| c.info.lineage.list_version);
-        Self { version: known.fold(self.version, u64::max).saturating_add(1), ..self.clone() }
+        let version = known.fold(self.version, u64::max).saturating_add(1);
+        Self { version, endorsement: None, ..self.clone() }
+    }
+
+    fn bytes_to_endorse(&self) -> Vec<u8> {
+        let content = (self.version, &self.authority, &self.authority_location, &self.members);
+        postcard::to_stdvec(&("tierce key list 1", content)).unwrap_or_default()
+    }
+
+    pub(super) fn endorse(&mut self, member: &MemberCredentials) {
+        let signer =
+            member.certified_key.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
+        let signature = signer.and_then(|signer| signer.sign(&self.bytes_to_endorse()).ok());
+        let der = member.certified_key.cert.first().map(|der| der.to_vec()).unwrap_or_default();
+        let certificate = Certificate { der, info: member.cert_info.clone() };
+        self.endorsement = signature.map(|signature| Endorsement { certificate, signature });
+    }
+
+    /// The key that claims to have endorsed this list. The signature is not verified.
+    pub fn endorser_key(&self) -> Option<Fingerprint> {
+        Some(self.endorsement.as_ref()?.certificate.info.key)
+    }
+
+    /// The machine of a site that has read this list from the ledger, if its signature is valid.
+    /// The caller must decide whether to trust that machine.
+    pub(super) fn verify_endorser(&self) -> Option<&Certificate> {
+        let Endorsement { certificate, signature } = self.endorsement.as_ref()?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&certificate.der).ok()?;
+        let key = &parsed.public_key().subject_public_key.data;
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key);
+        key.verify(&self.bytes_to_endorse(), signature).ok()?;
+        Some(certificate).filter(|certificate| certificate.info.identity.role == Role::Site)
+    }
+
+    /// True if this list trusts the machine that has endorsed `other`.
+    pub fn trusts_endorser_of(&self, other: &Self) -> bool {
+        other.verify_endorser().is_some_and(|endorser| match self.standing(&endorser.info) {
+            KeyStanding::Listed(_) => true,
+            KeyStanding::Retired => false,
+            KeyStanding::Successor | KeyStanding::Unlisted => {
+                !self.is_member_removed(&endorser.info.identity.name)
+                    && is_signed_by(&endorser.der, &self.authority)
+            }
+        })
     }
 
     /// Lets this list replace an entry of the ledger that cannot be decoded.
@@ -181,11 +254,15 @@ impl KeyList {
     /// retired, or that the authority has not certified.
     pub fn add_key(&mut self, certificate: &Certificate) {
         let info = &certificate.info;
-        let is_new = matches!(self.standing(info), KeyStanding::Successor | KeyStanding::Unlisted);
+        let is_successor = self.standing(info) == KeyStanding::Successor;
+        let is_new = is_successor || self.standing(info) == KeyStanding::Unlisted;
         if !is_new || !is_signed_by(&certificate.der, &self.authority) {
             return;
         }
         let member = self.members.entry(info.identity.name.clone()).or_default();
+        if is_successor {
+            member.min_list_version = self.version;
+        }
         // A member that was invited again leaves its former machines behind. One that was
         // admitted again with its old key keeps them.
         if let Some(version) = member.removed_in.take()
@@ -252,10 +329,16 @@ impl KeyList {
         member.min_list_version = self.version;
     }
 
+    /// Makes `site` replace its ring's key and its signing key.
+    pub fn record_node_removal(&mut self, site: &Name) {
+        let member = self.members.entry(site.clone()).or_default();
+        (member.node_removed_in, member.ring_key) = (self.version, None);
+    }
+
     /// Drops the keys of all other members.
     pub fn retain_members(&mut self, is_member: impl Fn(&Name) -> bool) {
         for (_, member) in self.members.iter_mut().filter(|(name, _)| !is_member(name)) {
-            (member.certificates, member.ring_key) = (Vec::new(), None);
+            (member.certificates, member.ring_key, member.node_removed_in) = (Vec::new(), None, 0);
             member.removed_in.get_or_insert(self.version);
         }
         self.authority_location.take_if(|location| !is_member(&location.site));
@@ -286,6 +369,10 @@ impl KeyList {
         if Self::load(dir).is_some_and(|stored| stored.version >= self.version) {
             return Ok(());
         }
+        self.store(dir)
+    }
+
+    pub(super) fn store(&self, dir: &Path) -> Result<(), PkiError> {
         let path = dir.join(KEY_LIST_FILE);
         AtomicWrite::durable().write(&path, self.encode()).map_err(io_error_at_path(&path))
     }

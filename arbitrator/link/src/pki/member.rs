@@ -20,8 +20,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::crl::{certificate_pem, crl_pem};
 use super::{
-    CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Crl, KEY_FILE, KEY_LIST_FILE, KeyList, KeyStanding,
-    PkiError,
+    CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Certificate, Crl, KEY_FILE, KEY_LIST_FILE, KeyList,
+    KeyStanding, PkiError,
 };
 use crate::crypto::crypto_provider;
 use crate::error::io_error_at_path;
@@ -150,16 +150,45 @@ fn write_authority(dir: &Path, ca_der: &[u8]) -> Result<(), PkiError> {
     write_pem(dir, CA_FILE, &certificate_pem(ca_der))
 }
 
+/// Where a machine has got a key list from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyListSource {
+    /// The local copy of the ledger, which may lag behind the stored list.
+    Ledger,
+    /// A change that this machine has just committed. It replaces even a later version.
+    LocalCommit,
+    /// Another node of the site. The stored list must trust its endorser.
+    Node,
+}
+
 /// Stores `list` with its authority, and with this machine's renewed certificate. Ignores an older
 /// list, and one that neither has this machine's key nor its authority.
-pub(crate) fn adopt_key_list(dir: &Path, list: &KeyList) -> Result<(), PkiError> {
+pub(crate) fn adopt_key_list(
+    dir: &Path,
+    mut list: KeyList,
+    source: KeyListSource,
+) -> Result<(), PkiError> {
     let _lock = lock_dir(dir)?;
     let member = MemberCredentials::load(dir)?;
     let is_related = list.is_listed(&member.cert_info)
         || member.is_key_listed()
         || list.has_authority(&member.ca_cert);
-    if !is_related || member.key_list.is_some_and(|stored| stored.version() > list.version()) {
+    let stored = member.key_list.clone().unwrap_or_else(|| KeyList::new(member.ca_cert.to_vec()));
+    let is_acceptable = match source {
+        KeyListSource::Ledger => list.version() >= stored.version(),
+        KeyListSource::LocalCommit => true,
+        KeyListSource::Node => {
+            let is_revoked = |c: &Certificate| member.crl.iter().any(|crl| crl.revokes(&c.info));
+            list.version() > stored.version()
+                && stored.trusts_endorser_of(&list)
+                && !list.verify_endorser().is_some_and(is_revoked)
+        }
+    };
+    if !is_related || !is_acceptable {
         return Ok(());
+    }
+    if source != KeyListSource::Node {
+        list.endorse(&member);
     }
     if list.authority != *member.ca_cert {
         write_authority(dir, &list.authority)?;
@@ -173,7 +202,7 @@ pub(crate) fn adopt_key_list(dir: &Path, list: &KeyList) -> Result<(), PkiError>
         write_pem(dir, CERT_FILE, &certificate_pem(&listed.der))?;
     }
     // The list comes last, so that an interrupted adoption is repeated.
-    list.store_if_newer(dir)
+    list.store(dir)
 }
 
 /// Orders the writes so that a crash at any point leaves a matching key and certificate.
@@ -189,11 +218,19 @@ pub(crate) fn write_member_credentials(
     let _lock = lock_dir(dir)?;
     let write_file = |name: &str, text: &str| write_pem(dir, name, text);
     write_authority(dir, ca_der)?;
-    if KeyList::load(dir).is_some_and(|list| !list.has_authority(ca_der)) {
+    let stored = KeyList::load(dir);
+    if stored.as_ref().is_some_and(|list| !list.has_authority(ca_der)) {
         let path = dir.join(KEY_LIST_FILE);
         fs::remove_file(&path).map_err(io_error_at_path(&path))?;
     }
-    key_list.map_or(Ok(()), |list| list.store_if_newer(dir))?;
+    match key_list {
+        // A removed node may have given this machine a false list with a high version.
+        Some(list) if stored.is_some_and(|stored| !list.trusts_endorser_of(&stored)) => {
+            list.store(dir)?;
+        }
+        Some(list) => list.store_if_newer(dir)?,
+        None => {}
+    }
     let old_key = files::read_bounded_file(&dir.join(KEY_FILE)).unwrap_or_default();
     let both_keys = format!("{}\n{}", key_pem.trim_end(), String::from_utf8_lossy(&old_key));
     write_file(KEY_FILE, &both_keys)?;

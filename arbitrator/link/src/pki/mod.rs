@@ -33,7 +33,7 @@ pub use cert::{CertInfo, Fingerprint, Lineage, Serial};
 pub(crate) use crl::{Crl, certificate_pem};
 pub use enrolment::CertificateGrant;
 pub use key_list::{AuthorityLocation, Certificate, KeyList, KeyStanding};
-pub use member::MemberCredentials;
+pub use member::{KeyListSource, MemberCredentials};
 pub(crate) use member::{
     adopt_key_list, is_signed_by, store_crl_if_newer, write_member_credentials,
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tierce_link::pki::KeyList;
+use tierce_link::pki::{KeyList, KeyListSource};
 use tierce_link::{Link, Tenant};
 use tierce_ticket::registry::Registry;
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ async fn store_key_lists(link: Link, tenant: Tenant, mut lists: watch::Receiver<
         let bytes = lists.borrow_and_update().clone();
         let decoded = tokio::task::spawn_blocking(move || KeyList::decode(&bytes)).await;
         if let Ok(Some(list)) = decoded
-            && let Err(error) = link.adopt_key_list(&tenant, list).await
+            && let Err(error) = link.adopt_key_list(&tenant, list, KeyListSource::Ledger).await
         {
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%tenant, "cannot store the list of keys: {error}");

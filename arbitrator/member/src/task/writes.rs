@@ -137,7 +137,7 @@ impl MemberTask {
         let encode = |record: &MemberRecord| {
             let mut payload = postcard::to_stdvec(record)?;
             if *record == MemberRecord::SigningKey {
-                payload.extend(self.signing_key.private_seed());
+                payload.extend(self.signing_key.private_seeds().as_flattened());
             }
             Ok::<_, postcard::Error>(OwnedRecord { kind: MEMBER_RECORD_KIND, payload })
         };

@@ -188,7 +188,7 @@ impl Member {
         }
     }
 
-    fn has_unissued_records(&self) -> bool {
+    pub(super) fn has_unissued_records(&self) -> bool {
         self.checkpoint_due || !self.queued_records.is_empty()
     }
 

@@ -148,6 +148,8 @@ pub enum Input {
     Leave,
     /// This process will end soon. If it leads, it transfers the leadership.
     TransferLeadership,
+    /// The signature scheme has created a replacement key, which must be written to the journal.
+    SigningKeyCreated,
     /// At a site of many nodes: no other node will run this member before the given time, so this
     /// node may answer peers until then (R19).
     ActiveUntil(HolderTime),
@@ -502,6 +504,7 @@ impl Member {
             Input::SetFenceableSites(policies) => self.remote_fencing.set_policies(policies),
             Input::RequestHellos => self.broadcast_hello(),
             Input::TransferLeadership => self.transfer_leadership(now),
+            Input::SigningKeyCreated => self.queued_records.push(MemberRecord::SigningKey),
             Input::Leave => {
                 // Report this site as not ready before it releases its tickets, so that the leader
                 // does not grant them to it again.

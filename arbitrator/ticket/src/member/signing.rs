@@ -17,7 +17,9 @@ use crate::limits;
 use crate::message::{Lane, Message};
 use crate::registry::{AuthorizationError, SessionState};
 use crate::rules;
-use crate::signature::{MemberKey, PublicKey, SignatureScheme, SignedStatement, Statement};
+use crate::signature::{
+    KeyReplacement, MemberKey, PublicKey, SignatureScheme, SignedStatement, Statement,
+};
 use crate::time::{ClockReadings, VoterTime};
 
 #[derive(Debug)]
@@ -54,10 +56,31 @@ impl Member {
     /// `None` while this member has no cluster.
     pub fn sign(&self, statement: Statement) -> Option<SignedStatement> {
         let (cluster, local_id) = self.cluster_and_member_id()?;
-        Some(SignedStatement::new(&*self.signing.scheme, cluster, local_id, statement))
+        Some(SignedStatement::new(&*self.current_scheme(), cluster, local_id, statement))
     }
 
-    /// Writes the private key of a new store. The ledger never replaces a key, so the public key
+    /// Signs the change to `key`, after `Input::SigningKeyCreated`. Returns `None` while a write is
+    /// pending, because the member must not lose a key that the ledger has.
+    pub fn sign_key_replacement(
+        &self,
+        key: PublicKey,
+        removal_version: u64,
+    ) -> Option<SignedStatement> {
+        if self.has_unissued_records() || !self.journal_progress.pending_writes.is_empty() {
+            return None;
+        }
+        let previous = self.current_scheme().public_key();
+        self.sign(Statement::ReplaceKey(KeyReplacement { previous, key, removal_version }))
+    }
+
+    /// The scheme for this member's key in the ledger, or else for the store's first key.
+    fn current_scheme(&self) -> Arc<dyn SignatureScheme> {
+        let listed = self.joined.as_ref().and_then(|j| j.registry.member_key(j.local_id));
+        let replacement = listed.and_then(|listed| self.signing.scheme.replacement(&listed.key));
+        replacement.unwrap_or_else(|| self.signing.scheme.clone())
+    }
+
+    /// Writes the private key of a new store. Only that key can replace itself, so the public key
     /// must not be sent before this write is durable.
     pub(super) fn persist_signing_key(&mut self) {
         let records = vec![MemberRecord::SigningKey];
@@ -72,7 +95,7 @@ impl Member {
         if self.participation != Participation::Active {
             return;
         }
-        let key = self.signing.scheme.public_key();
+        let key = self.current_scheme().public_key();
         if let Some(known) = joined.registry.member_key(joined.local_id) {
             if !rules::r21_may_participate(known.key == key) {
                 self.take_out_of_service(Alarm::WrongSigningKey);
@@ -304,6 +327,7 @@ impl Member {
                 }
                 Statement::Vouch(ref key) => ops.push(Op::AddKey(key.clone())),
                 Statement::SetKeyList(ref update) => ops.push(Op::SetKeyList(update.clone())),
+                Statement::ReplaceKey(_) => ops.push(Op::ReplaceKey(Box::new(signed.clone()))),
                 Statement::Vote(_) => {}
             }
         }

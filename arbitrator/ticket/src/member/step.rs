@@ -181,7 +181,7 @@ impl Member {
     pub(super) fn install_snapshot(&mut self, now: ClockReadings, snapshot: &Snapshot) {
         let Some(joined) = &mut self.joined else { return };
         match Registry::from_bytes(&snapshot.state) {
-            Ok(registry) if !registry.has_all_keys_of(&joined.registry) => {
+            Ok(registry) if !registry.has_all_keys_of(&joined.registry, &*self.signing.scheme) => {
                 self.take_out_of_service(Alarm::SnapshotDropsKeys);
             }
             Ok(registry) => {
@@ -244,6 +244,11 @@ impl Member {
                     }
                     RegistryEvent::ForcedRevokeStarted { ticket, term } => {
                         joined.promises.on_forced_revoke_started(now.voter, *ticket, *term);
+                    }
+                    RegistryEvent::KeyReplaced { member } => {
+                        if let Some(signer) = joined.registry.configuration().member_id(member) {
+                            joined.failover.discard_evidence_from(signer);
+                        }
                     }
                     _ => {}
                 }

@@ -92,6 +92,7 @@ impl Registry {
             }
             Op::AddKey(key) => self.add_key(key),
             Op::SetKeyList(update) => Ok(self.set_key_list(update)),
+            Op::ReplaceKey(signed) => self.replace_key(signed),
             Op::Signed(_) => Err(SkipReason::BareStatement),
             Op::Data { ticket, op } => self.apply_data_op(*ticket, op),
         }

@@ -1,7 +1,7 @@
 //! The members' public keys, and which signature each operation needs (R21).
 //!
-//! The founding entry carries the first keys, and a site vouches for each later one. A key is never
-//! replaced or dropped, even when its member is removed.
+//! The founding entry carries the first keys, and a site vouches for each later one. Only a key's
+//! own signature replaces it. No key is dropped, even when its member is removed.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,11 @@ use super::{Forgery, Registry, RegistryEvent, SessionState, SkipReason};
 use crate::configuration::{FoundingConfiguration, Role};
 use crate::entry::{FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, SessionId};
+use crate::limits::MAX_KEPT_KEY_REPLACEMENTS;
 use crate::rules;
 use crate::signature::{
-    EncodedKeyList, KeyListUpdate, MemberKey, SignatureScheme, SignedStatement, Statement,
+    EncodedKeyList, KeyListUpdate, KeyReplacement, MemberKey, SignatureScheme, SignedStatement,
+    Statement,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +28,8 @@ pub(super) struct Keyring {
     /// so an old request cannot be replayed.
     last_opened: BTreeMap<MemberId, SessionId>,
     key_list: EncodedKeyList,
+    /// The last replacements of each member's key, oldest first.
+    replacements: BTreeMap<MemberId, Vec<SignedStatement>>,
 }
 
 impl Keyring {
@@ -69,9 +73,38 @@ impl Registry {
         self.keyring.last_opened.get(&member).copied()
     }
 
-    pub(crate) fn has_all_keys_of(&self, earlier: &Self) -> bool {
+    pub fn last_key_replacement(&self, member: MemberId) -> Option<&KeyReplacement> {
+        self.keyring.replacements.get(&member)?.last()?.statement.as_key_replacement()
+    }
+
+    /// True if each key of `earlier` is here too, or a chain of its signatures has replaced it.
+    pub(crate) fn has_all_keys_of(&self, earlier: &Self, scheme: &dyn SignatureScheme) -> bool {
+        let cluster = earlier.configuration.cluster;
+        let newest_key = |known: &MemberKey| {
+            let replacements = self.keyring.replacements.get(&known.member).into_iter().flatten();
+            let key =
+                replacements.take(MAX_KEPT_KEY_REPLACEMENTS).fold(known.key, |key, signed| {
+                    let replacement = signed.statement.as_key_replacement();
+                    replacement
+                        .filter(|r| r.previous == key && signed.is_valid(scheme, cluster, &key))
+                        .map_or(key, |r| r.key)
+                });
+            MemberKey { key, ..known.clone() }
+        };
         let mut keys = earlier.keyring.keys.iter();
-        rules::r21_accepts_snapshot(keys.all(|(id, key)| self.member_key(*id) == Some(key)))
+        rules::r21_accepts_snapshot(
+            keys.all(|(id, key)| self.member_key(*id) == Some(&newest_key(key))),
+        )
+    }
+
+    pub(super) fn has_previous_key_signed(
+        &self,
+        scheme: &dyn SignatureScheme,
+        signed: &SignedStatement,
+    ) -> bool {
+        let replacement = self.last_key_replacement(signed.signer);
+        replacement
+            .is_some_and(|r| signed.is_valid(scheme, self.configuration.cluster, &r.previous))
     }
 
     /// Verifies the signature with the signer's key in the registry. Also returns false if the
@@ -182,6 +215,9 @@ impl Registry {
                     Err(AuthorizationError::Stale(SkipReason::KeyListOutdated))
                 }
             }
+            Op::ReplaceKey(replacement) => {
+                require_signature(signed.contains(&&**replacement), Forgery::SecondKey)
+            }
             // These operations are not made on behalf of a member, so they need no signature.
             Op::Grant { .. }
             | Op::Handover { .. }
@@ -250,6 +286,23 @@ impl Registry {
     pub(super) fn set_key_list(&mut self, update: &KeyListUpdate) -> RegistryEvent {
         self.keyring.key_list.clone_from(&update.list);
         RegistryEvent::KeyListChanged
+    }
+
+    pub(super) fn replace_key(
+        &mut self,
+        signed: &SignedStatement,
+    ) -> Result<RegistryEvent, SkipReason> {
+        let replacement = signed.statement.as_key_replacement().ok_or(SkipReason::BareStatement)?;
+        let current = self.keyring.keys.get_mut(&signed.signer);
+        let current = current.filter(|current| current.key == replacement.previous);
+        let current = current.ok_or(SkipReason::SignerKeyReplaced)?;
+        current.key = replacement.key;
+        let replacements = self.keyring.replacements.entry(signed.signer).or_default();
+        if replacements.len() >= MAX_KEPT_KEY_REPLACEMENTS {
+            replacements.remove(0);
+        }
+        replacements.push(signed.clone());
+        Ok(RegistryEvent::KeyReplaced { member: current.name.clone() })
     }
 
     pub(super) fn add_key(&mut self, key: &MemberKey) -> Result<RegistryEvent, SkipReason> {

@@ -185,10 +185,18 @@ impl Registry {
     ) -> Vec<RegistryEvent> {
         let ops = if let EntryPayload::Batch(ops) = &entry.payload { ops.as_slice() } else { &[] };
         // An honest leader writes no bad signature, so stop verifying at the first one.
-        let signed =
-            ops.iter().filter_map(Op::as_signed).take_while(|s| self.is_signature_valid(scheme, s));
-        let signed: Vec<&SignedStatement> = signed.collect();
-        self.apply_with_authorizer(entry, |registry, op| registry.authorize_op(op, &signed))
+        let statements = || ops.iter().filter_map(Op::as_signed);
+        let signed: Vec<&SignedStatement> =
+            statements().take_while(|s| self.is_signature_valid(scheme, s)).collect();
+        // The leader may have appended the entry before it applied a replacement of the key.
+        let is_outdated =
+            statements().nth(signed.len()).is_some_and(|s| self.has_previous_key_signed(scheme, s));
+        self.apply_with_authorizer(entry, |registry, op| match registry.authorize_op(op, &signed) {
+            Err(AuthorizationError::Forged(_)) if is_outdated => {
+                Err(AuthorizationError::Stale(SkipReason::SignerKeyReplaced))
+            }
+            result => result,
+        })
     }
 
     /// Applies the next entry as if it had every signature that it needs.

@@ -80,6 +80,8 @@ pub enum SkipReason {
     KeyNotNeeded(MemberName),
     #[error("another site has changed the list of keys meanwhile")]
     KeyListOutdated,
+    #[error("the signer has replaced its key meanwhile")]
+    SignerKeyReplaced,
     #[error("the session or its member is gone")]
     OwnerGone,
     #[error("the signer is not a voting site")]

@@ -338,6 +338,9 @@ pub enum RegistryEvent {
         member: MemberName,
     },
     KeyListChanged,
+    KeyReplaced {
+        member: MemberName,
+    },
     /// An operation lacked a required signature, and changed nothing (R21).
     Forged {
         op_index: usize,
@@ -410,6 +413,7 @@ impl TouchedTickets {
             | RegistryEvent::KeyAdded { .. }
             | RegistryEvent::ChangeRecorded(_)
             | RegistryEvent::KeyListChanged
+            | RegistryEvent::KeyReplaced { .. }
             | RegistryEvent::Forged { .. }
             | RegistryEvent::Skipped { .. } => {}
         }

@@ -148,7 +148,7 @@ fn a_second_founding_entry_replaces_no_key() {
     let payload = EntryPayload::Founding(Box::new(founding));
     let entry = Entry { index: LogIndex(2), raft_term: RaftTerm(1), wall_ms: 0, payload };
     registry.verify_and_apply_entry(&entry, &forger);
-    assert!(registry.has_all_keys_of(&before));
+    assert!(registry.has_all_keys_of(&before, &forger));
 }
 
 #[test]
@@ -227,4 +227,37 @@ fn key_list_needs_a_signature_and_the_current_version() {
     assert_eq!(apply(0, 3, site), 2, "it would undo a concurrent change");
     assert_eq!(apply(2, 1, site), 2, "versions only grow");
     assert_eq!(apply(2, 3, site), 3);
+}
+
+#[test]
+fn only_a_key_replaces_itself_and_is_worthless_afterwards() {
+    use crate::signature::{KeyReplacement, SignatureScheme as _, SignedStatement, Statement};
+    let founded = Registry::new(two_site_configuration().with_simulated_keys());
+    let (cluster, site) = (founded.configuration().cluster, MemberId(1));
+    let first = SimulatedSignatureScheme(founded.configuration().voters[&site].store);
+    let [second, third, thief] = [97, 98, 99].map(|n| SimulatedSignatureScheme(StoreId([n; 16])));
+    let replace = |registry: &Registry, [signer, old, new]: [SimulatedSignatureScheme; 3]| {
+        let (previous, key) = (old.public_key(), new.public_key());
+        let statement = Statement::ReplaceKey(KeyReplacement { previous, key, removal_version: 1 });
+        let signed = Box::new(SignedStatement::new(&signer, cluster, site, statement));
+        let payload = EntryPayload::Batch(vec![Op::ReplaceKey(signed.clone()), Op::Signed(signed)]);
+        let index = registry.last_applied().next();
+        Entry { index, raft_term: RaftTerm(1), wall_ms: 0, payload }
+    };
+    let mut registry = founded.clone();
+    let mut apply = |keys| {
+        let entry = replace(&registry, keys);
+        registry.verify_and_apply_entry(&entry, &first).remove(0)
+    };
+    assert!(matches!(apply([thief, first, thief]), RegistryEvent::Forged { .. }));
+    assert!(matches!(apply([first, first, second]), RegistryEvent::KeyReplaced { .. }));
+    // An honest leader can write a signature of the key that it is about to see replaced.
+    assert!(matches!(apply([first, second, thief]), RegistryEvent::Skipped { .. }));
+    assert!(matches!(apply([second, second, third]), RegistryEvent::KeyReplaced { .. }));
+    assert!(matches!(apply([first, third, thief]), RegistryEvent::Forged { .. }));
+
+    assert!(registry.has_all_keys_of(&founded, &first), "a member may miss replacements");
+    assert!(!founded.has_all_keys_of(&registry, &first), "a snapshot brings no old key back");
+    let forged = founded.clone_with_entry_applied(&replace(&founded, [thief, first, thief]));
+    assert!(!forged.has_all_keys_of(&founded, &first));
 }

@@ -169,11 +169,13 @@ fn remove_node(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Fail
     } else {
         format!("the CIB has no entries for {node}")
     };
-    let request = ControlOp::RetireNode { node: node.to_owned() };
+    let request = ControlOp::RetireNode { node: node.to_owned(), was_in_cib };
     match local::daemon_client(ctx).request_change(request, Duration::ZERO) {
         Ok(done) => print_success(ctx, &format!("{cib_result}; {}", done.text)),
         Err(mut failure) => {
-            failure.view.effect = format!("{cib_result}; its keys may still work, so repeat this");
+            if was_in_cib {
+                failure.view.effect = format!("{cib_result}; {}", failure.view.effect);
+            }
             Err(failure)
         }
     }

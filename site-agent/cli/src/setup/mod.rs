@@ -93,11 +93,20 @@ pub(crate) fn init_first_machine(ctx: &CliContext, args: &InitArgs) -> Result<Ex
 fn invite_and_start_agent<'a>(
     ctx: &CliContext,
     path: &Path,
-    names: impl Iterator<Item = &'a String>,
+    mut names: impl Iterator<Item = &'a String>,
     no_start: bool,
 ) -> Result<Exit, Failure> {
-    let invitations = names.map(|name| invite::create_invitation(path, name, DEFAULT_INVITE_TTL));
-    let invitations = invitations.collect::<Result<Vec<_>, _>>()?;
+    // This machine is set up by now, so it starts even if it cannot invite the others.
+    let mut invitations = Vec::new();
+    let invited = names.try_for_each(|name| {
+        let invitation = invite::create_invitation(path, name, DEFAULT_INVITE_TTL);
+        invitations.push(invitation.map_err(|mut failure| {
+            let invite = Tierce::Invite(&name);
+            failure.view.effect = format!("this machine is set up, but you must repeat: {invite}");
+            failure
+        })?);
+        Ok(())
+    });
     let config = load_config(path)?;
     if let Some(warning) = missing_bpf_warning(&config) {
         eprintln!("warning: {}; {}", warning.message, warning.hint);
@@ -109,12 +118,12 @@ fn invite_and_start_agent<'a>(
     // Print the invitations even if the start failed, because they work as soon as the agent runs.
     if !ctx.out.is_machine_readable() {
         invite::print_invitations(ctx, &invitations)?;
-    } else if let Ok(started) = started {
+    } else if let (Ok(started), Ok(())) = (&started, &invited) {
         ctx.out.print_serialized(
             &json!({ "file": path, "started": started, "invitations": invitations }),
         )?;
     }
-    started.map(|_| Exit::Ok)
+    started.and(invited).map(|()| Exit::Ok)
 }
 
 /// Retries connection errors until `JOIN_TIMEOUT`, because an agent is briefly unreachable while it

@@ -59,6 +59,7 @@ impl Agent {
             RegistryEvent::SessionOpened { .. }
             | RegistryEvent::KeyAdded { .. }
             | RegistryEvent::KeyListChanged
+            | RegistryEvent::KeyReplaced { .. }
             | RegistryEvent::Proposed { .. } => {}
             _ => {
                 if let Some((ticket, text)) = history::describe_event(event, name) {

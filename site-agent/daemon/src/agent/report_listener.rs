@@ -11,7 +11,7 @@ use tierce_link::Link;
 use tokio::sync::oneshot;
 
 use super::certificate;
-use crate::keys::KeyKeeper;
+use crate::keys::KeyManager;
 use crate::report;
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ impl StandbyListener {
                 tokio::select! {
                     _ = shutdown_rx => {}
                     () = certificate::fetch_revocations_on_standby(&link, &config) => {}
-                    () = KeyKeeper::run_on_standby(&link, &config) => {}
+                    () = KeyManager::run_on_standby(&link, &config) => {}
                 }
                 Some(link)
             });
@@ -134,9 +134,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         Wait::new("the renewal", Duration::from_secs(20))
             .with_interval(Duration::from_millis(50))
-            .until(|| {
-                runtime.block_on(tierce_link::join::renew_certificate(&rome, &addresses)).is_ok()
-            });
+            .until(|| runtime.block_on(tierce_link::join::replace_key(&rome, &addresses)).is_ok());
         assert_ne!(key(), old_key);
         drop(reports);
     }

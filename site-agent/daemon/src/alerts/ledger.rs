@@ -61,6 +61,7 @@ pub(super) fn event_for_decision(
         RegistryEvent::KeyAdded { .. }
         | RegistryEvent::ChangeRecorded(_)
         | RegistryEvent::KeyListChanged
+        | RegistryEvent::KeyReplaced { .. }
         | RegistryEvent::AttributeSet { .. }
         | RegistryEvent::RecordUpdated { .. }
         | RegistryEvent::Lapsed { .. }

@@ -7,6 +7,7 @@ mod handover;
 mod measure;
 mod protection;
 mod remove_member;
+mod retire_node;
 mod without_quorum;
 
 use std::collections::BTreeMap;
@@ -150,7 +151,7 @@ impl Handler for RequestContext<'_> {
             ControlOp::ConfirmDown { site, note } => self.confirm_site_down(&site, note).await,
             ControlOp::Admit { member } => self.admit_member(&member).await,
             ControlOp::NewAuthority => self.handle_new_authority().await,
-            ControlOp::RetireNode { node } => self.retire_node(&node).await,
+            ControlOp::RetireNode { node, was_in_cib } => self.retire_node(&node, was_in_cib).await,
             ControlOp::RemoveMember { member } => self.remove_member(&member).await,
             ControlOp::GoAlone { unsigned } => self.recover_as_sole_member(unsigned).await,
             ControlOp::ForceGrant { name: ticket, wait_ms } => {

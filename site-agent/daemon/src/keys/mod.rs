@@ -1,18 +1,19 @@
 //! Keeps the ledger's list of keys current (decision 0084).
 //!
-//! Each agent runs a [`KeyKeeper`], which prepares what this machine wants to have listed and
+//! Each agent runs a [`KeyManager`], which prepares what this machine wants to have listed and
 //! exchanges it with the other nodes of its site. The active agent writes these offers into the
 //! ledger (`proposal`). All this runs in tasks of its own, and no failure here affects a lease.
 
 pub(crate) mod proposal;
-pub(crate) mod ring_key;
+pub(crate) mod removal;
+mod ring_key;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tierce_config::Config;
-use tierce_link::link::{AuthorityOffer, NodeOffer, TrustState};
-use tierce_link::pki::{AuthorityLocation, Certificate, KeyList, MemberCredentials};
+use tierce_link::link::{AuthorityOffer, NodeOffer, RingKeySuffix, TrustState};
+use tierce_link::pki::{AuthorityLocation, Certificate, Fingerprint, KeyList, MemberCredentials};
 use tierce_link::{Link, Tenant};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
@@ -24,11 +25,13 @@ use crate::authority::{CertificateError, parse_tenant};
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How soon an agent notices a key that an operator has replaced.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_EXCHANGE_INTERVAL: Duration = Duration::from_mins(10);
+const IDLE_EXCHANGE_INTERVAL: Duration = Duration::from_mins(10);
+/// A node that was cut off during a removal cannot rejoin the ring before the next exchange.
+const MAX_EXCHANGE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The wait after the authority has failed to renew a certificate, or has refused to.
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(crate) struct KeyKeeper {
+pub(crate) struct KeyManager {
     link: Link,
     tenant: Tenant,
     /// Signed by the local authority, and not in the ledger yet.
@@ -43,7 +46,7 @@ pub(crate) struct KeyKeeper {
     last_error: String,
 }
 
-impl KeyKeeper {
+impl KeyManager {
     pub(crate) fn new(link: Link, tenant: Tenant) -> Self {
         let now = Instant::now();
         Self {
@@ -63,10 +66,10 @@ impl KeyKeeper {
     /// Runs for ever on an agent that stands by.
     pub(crate) async fn run_on_standby(link: &Link, config: &Config) {
         let Ok(tenant) = parse_tenant(config) else { return std::future::pending().await };
-        let mut keeper = Self::new(link.clone(), tenant);
+        let mut manager = Self::new(link.clone(), tenant);
         loop {
-            if let Some(offer) = keeper.prepare_offer(config).await {
-                keeper.exchange_if_due(config, offer, false).await;
+            if let Some(offer) = manager.prepare_offer(config).await {
+                manager.exchange_if_due(config, offer, false).await;
             }
             sleep(ROUND_INTERVAL).await;
         }
@@ -79,8 +82,7 @@ impl KeyKeeper {
         let certificate = trust.local_certificate();
         let site = certificate.info.identity.name.clone();
         let renewed = self.renew_due_certificates(&trust).await;
-        let wanted_ring_key = trust.key_list().and_then(|list| list.ring_key(&site));
-        let rotated = self.ring_key.advance(config, wanted_ring_key).await;
+        let rotated = self.ring_key.advance(config, listed_ring_key(&trust)).await;
         self.log_new_error(reloaded.and(renewed).and(rotated));
         let authority = self.link.served_authority(&self.tenant).map(|ca| AuthorityOffer {
             location: AuthorityLocation { site, node: config.node.clone() },
@@ -88,7 +90,7 @@ impl KeyKeeper {
             renewals: self.pending_renewals.clone(),
         });
         let offer = NodeOffer { certificate, authority };
-        self.link.set_node_offer(offer.clone(), self.ring_key.shareable_key());
+        self.link.set_node_offer(offer.clone(), self.ring_key.suffix());
         Some(offer)
     }
 
@@ -167,31 +169,48 @@ impl KeyKeeper {
             && !self.ring_key.is_key_missing();
         let version = list.as_deref().filter(|_| is_active).map_or(0, KeyList::version);
         let current = Some((offer, version));
-        if current != self.last_exchanged || self.ring_key.take_new_request() {
+        if current != self.last_exchanged || self.ring_key.is_key_missing() {
             (self.last_exchanged, self.exchange_interval) = (current, ROUND_INTERVAL);
         } else if Instant::now() < self.next_exchange_at {
             return;
         }
-        let (has_reached_all, ring_key) =
+        let (has_reached_all, suffixes) =
             exchange_with_nodes(&self.link, &self.tenant, &site.addresses).await;
-        if let Some(key) = ring_key.filter(|_| self.ring_key.is_key_missing()) {
-            let stored = ring_key::store_next_key(config, key).await;
-            self.log_new_error(stored);
+        let fetched = self.use_ring_key_suffixes(config, suffixes).await;
+        self.log_new_error(fetched);
+        let is_idle = is_settled && has_reached_all;
+        let interval = if is_idle { IDLE_EXCHANGE_INTERVAL } else { self.exchange_interval };
+        self.next_exchange_at = Instant::now() + interval;
+        self.exchange_interval = (self.exchange_interval * 3 / 2).min(MAX_EXCHANGE_RETRY_INTERVAL);
+    }
+
+    /// The exchange may have brought both a list and its key. A node that waited a round for each
+    /// step would form a ring of its own meanwhile.
+    async fn use_ring_key_suffixes(
+        &mut self,
+        config: &Config,
+        suffixes: Vec<RingKeySuffix>,
+    ) -> Result<(), CertificateError> {
+        let wanted = self.link.trust_state(&self.tenant).as_ref().and_then(listed_ring_key);
+        if !self.ring_key.is_missing_or_unknown(wanted) {
+            return Ok(());
         }
-        if is_settled && has_reached_all {
-            self.exchange_interval = MAX_EXCHANGE_INTERVAL;
-        }
-        self.next_exchange_at = Instant::now() + self.exchange_interval;
-        self.exchange_interval = (self.exchange_interval * 3 / 2).min(MAX_EXCHANGE_INTERVAL);
+        self.ring_key.advance(config, wanted).await?;
+        self.ring_key.accept_suffixes(config, suffixes).await?;
+        self.ring_key.advance(config, wanted).await
     }
 }
 
-/// Returns whether all nodes have answered, and the ring's listed key if one of them has it.
+fn listed_ring_key(trust: &TrustState) -> Option<Fingerprint> {
+    trust.key_list()?.ring_key(&trust.local_certificate().info.identity.name)
+}
+
+/// Returns whether all nodes have answered, and the suffixes of their ring keys.
 pub(crate) async fn exchange_with_nodes(
     link: &Link,
     tenant: &Tenant,
     addresses: &[String],
-) -> (bool, Option<Vec<u8>>) {
+) -> (bool, Vec<RingKeySuffix>) {
     let mut exchanges = JoinSet::new();
     for address in addresses {
         let (link, tenant, address) = (link.clone(), tenant.clone(), address.clone());
@@ -201,5 +220,5 @@ pub(crate) async fn exchange_with_nodes(
         });
     }
     let results = exchanges.join_all().await;
-    (results.iter().all(Result::is_ok), results.into_iter().flatten().flatten().next())
+    (results.iter().all(Result::is_ok), results.into_iter().flatten().flatten().collect())
 }

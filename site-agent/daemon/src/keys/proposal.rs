@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use tierce_config::Config;
 use tierce_link::link::NodeOffer;
-use tierce_link::pki::{Certificate, KeyList};
+use tierce_link::pki::{Certificate, KeyList, KeyListSource};
 use tierce_link::{Name, Tenant};
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::limits::MAX_KEY_LIST_BYTES;
@@ -13,7 +13,8 @@ use tierce_ticket::member::{Member, Participation};
 use tierce_ticket::signature::{EncodedKeyList, KeyListUpdate, Statement};
 use tokio::time::{sleep, timeout};
 
-use super::{KeyKeeper, ROUND_INTERVAL};
+use super::removal::replace_known_secrets;
+use super::{KeyManager, ROUND_INTERVAL};
 use crate::authority::{KeyListError, parse_tenant};
 use crate::shared::AgentContext;
 
@@ -22,19 +23,19 @@ const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ATTEMPTS: usize = 5;
 
 /// What the ledger says, if this site may write to it.
-struct LedgerState {
+struct CommittedKeyList {
     list: EncodedKeyList,
     members: Vec<Name>,
 }
 
-fn read_ledger(member: &Member) -> Option<LedgerState> {
+fn read_ledger(member: &Member) -> Option<CommittedKeyList> {
     let (registry, ledger) = (member.registry()?, member.ledger()?);
     let (_, local_id) = member.cluster_and_member_id()?;
     let may_write = *member.participation() == Participation::Active
         && ledger.leader().is_some()
         && registry.configuration().is_voter(local_id);
     let members = registry.configuration().members();
-    may_write.then(|| LedgerState {
+    may_write.then(|| CommittedKeyList {
         list: registry.key_list().clone(),
         members: members.filter_map(|(_, m)| Name::new(m.name.as_str()).ok()).collect(),
     })
@@ -53,19 +54,33 @@ pub(crate) async fn change_key_list(
         let (ledger, trust) =
             ledger.zip(link.trust_state(tenant)).ok_or(KeyListError::NoMajority)?;
         let committed = KeyList::decode(&ledger.list.bytes);
-        // The stored list is ahead if the cluster was founded again, or has lost a generation.
-        let stored = trust.key_list().filter(|stored| stored.version() >= ledger.list.version);
-        let mut list = stored.map(Arc::as_ref).or(committed.as_ref()).map_or_else(
+        // The stored list is ahead if the cluster was founded again, or has lost a generation. Or
+        // it comes from a removed node, and must be replaced.
+        let stored = trust.key_list().map(Arc::as_ref);
+        let ahead = stored.filter(|stored| {
+            committed.as_ref().map_or(stored.version() >= ledger.list.version, |committed| {
+                let is_copy =
+                    stored.version() == committed.version() && stored.has_same_content(committed);
+                stored.version() >= committed.version() && !is_copy
+            })
+        });
+        let is_trusted = |stored: &&KeyList| committed.iter().all(|c| c.trusts_endorser_of(stored));
+        let mut list = ahead.filter(is_trusted).or(committed.as_ref()).map_or_else(
             || KeyList::new(trust.authority_der().to_vec()).next_version(),
             KeyList::next_version,
         );
         list.raise_version_above(ledger.list.version);
         edit(&mut list, &ledger.members);
-        let is_current = |committed: &KeyList| {
-            committed.has_same_content(&list)
-                && stored.is_none_or(|stored| stored.version() == committed.version())
-        };
-        if committed.as_ref().is_some_and(is_current) {
+        if let Some(committed) = committed.filter(|c| ahead.is_none() && c.has_same_content(&list))
+        {
+            // A node that was away may know none of the machines that have acted since.
+            let local_key = trust.local_certificate().info.key;
+            let is_endorsed_here = stored.is_some_and(|stored| {
+                stored.version() == committed.version() && stored.endorser_key() == Some(local_key)
+            });
+            if !is_endorsed_here {
+                link.adopt_key_list(tenant, committed, KeyListSource::Ledger).await?;
+            }
             return Ok(());
         }
         let encoded = EncodedKeyList { version: list.version(), bytes: list.encode() };
@@ -78,9 +93,12 @@ pub(crate) async fn change_key_list(
         let command = Command::Signed { statements, note: String::new() };
         match shared.member.execute_command(command).await {
             CommandOutcome::Done { .. } => {
-                // After a failure, the member's task keeps trying and logs it.
-                let _ = link.adopt_key_list(tenant, list).await;
-                return Ok(());
+                let source = if ahead.is_some() {
+                    KeyListSource::LocalCommit
+                } else {
+                    KeyListSource::Ledger
+                };
+                return Ok(link.adopt_key_list(tenant, list, source).await?);
             }
             CommandOutcome::Refused(refusal) => reason = refusal.reason,
             CommandOutcome::Unknown { reason } => return Err(KeyListError::NotCommitted(reason)),
@@ -91,7 +109,7 @@ pub(crate) async fn change_key_list(
 }
 
 /// All that one round of the active agent wants to have in the list.
-struct Observations<'a> {
+struct KeyListInputs<'a> {
     config: &'a Config,
     site: Name,
     offers: &'a [NodeOffer],
@@ -101,13 +119,17 @@ struct Observations<'a> {
     may_claim_authority: bool,
 }
 
-impl Observations<'_> {
+impl KeyListInputs<'_> {
     fn apply(&self, list: &mut KeyList, members: &[Name]) {
         let (site, now) = (&self.site, SystemTime::now());
         // A member is absent from the configuration for a moment while it is admitted again.
         list.retain_members(|name| members.contains(name) || self.connected.contains(name));
         list.set_has_nodes(site, self.config.cluster.is_some());
+        let nodes = self.config.local_site_nodes();
+        let is_configured =
+            |name: &String| nodes.is_empty() || nodes.iter().any(|n| n.name == *name);
         let offered = self.offers.iter().map(|offer| &offer.certificate);
+        let offered = offered.filter(|offered| offered.info.node.iter().all(is_configured));
         for certificate in offered.chain(&self.arbitrators) {
             if members.contains(&certificate.info.identity.name) {
                 list.add_key(certificate);
@@ -127,13 +149,17 @@ impl Observations<'_> {
                 list.authority_location = Some(authority.location.clone());
             }
         }
-        let (nodes, keys) = (self.config.local_site_nodes(), || list.certificates_of(site));
+        let keys = || list.certificates_of(site);
         let has_own_key = |name: &String| keys().any(|key| key.node.as_ref() == Some(name));
         let is_shared_key_unused = !nodes.is_empty()
             && nodes.iter().all(|node| has_own_key(&node.name))
             && keys().any(|key| key.node.is_none());
         if is_shared_key_unused {
             list.retire_keys(site, |key| key.node.is_none());
+            // Until now, a removed node could fetch the ring's new key with the shared one.
+            if list.last_node_removal(site).is_some() {
+                list.record_node_removal(site);
+            }
         }
     }
 }
@@ -142,18 +168,18 @@ impl Observations<'_> {
 pub(crate) async fn maintain_key_list(shared: Arc<AgentContext>) {
     let Ok(tenant) = parse_tenant(&shared.config()) else { return };
     let link = shared.host.link();
-    let mut keeper = KeyKeeper::new(link.clone(), tenant.clone());
+    let mut manager = KeyManager::new(link.clone(), tenant.clone());
     let mut changes = shared.state_change_counter.subscribe();
     let (mut offers, mut may_claim_authority) = (Vec::<NodeOffer>::new(), true);
     loop {
         let config = shared.config();
-        let Some(local_offer) = keeper.prepare_offer(&config).await else { return };
+        let Some(local_offer) = manager.prepare_offer(&config).await else { return };
         for offer in link.take_node_offers().into_iter().chain([local_offer.clone()]) {
             offers.retain(|old| old.certificate.info.key != offer.certificate.info.key);
             offers.push(offer);
         }
         let peers = shared.host.connected_peers(&config.tenant).into_iter();
-        let observations = Observations {
+        let inputs = KeyListInputs {
             config: &config,
             site: local_offer.certificate.info.identity.name.clone(),
             offers: &offers,
@@ -161,16 +187,20 @@ pub(crate) async fn maintain_key_list(shared: Arc<AgentContext>) {
             connected: peers.map(|peer| peer.identity.name).collect(),
             may_claim_authority,
         };
-        let edit = |list: &mut KeyList, members: &[Name]| observations.apply(list, members);
+        let edit = |list: &mut KeyList, members: &[Name]| inputs.apply(list, members);
         match change_key_list(&shared, &tenant, edit).await {
             Ok(()) => {
                 may_claim_authority &= offers.iter().all(|offer| offer.authority.is_none());
                 offers.clear();
+                let scope = (&tenant, &local_offer.certificate.info.identity.name);
+                let replaced =
+                    replace_known_secrets(&shared, &config, scope, &manager.ring_key).await;
+                manager.log_new_error(replaced);
             }
-            Err(error @ KeyListError::TooLarge) => keeper.log_new_error(Err(error.into())),
+            Err(error @ KeyListError::TooLarge) => manager.log_new_error(Err(error.into())),
             Err(error) => tracing::trace!("the list of keys is unchanged: {error}"),
         }
-        keeper.exchange_if_due(&config, local_offer, true).await;
+        manager.exchange_if_due(&config, local_offer, true).await;
         // While keys are missing, each new connection and leader may allow progress.
         let is_complete = link.trust_state(&tenant).is_some_and(|trust| {
             let is_listed = |list: &KeyList, name: &str| {

@@ -10,6 +10,7 @@ use tierce_link::{CertInfo, Link, Refusal, RefusedBy, Tenant};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
 use super::AgentSnapshot;
+use crate::keys::removal::is_removal_finished;
 
 /// Renewal is due 30 days before the end. A day later, an absent authority is worth a finding.
 const OVERDUE_DAYS_LEFT: f64 = 29.0;
@@ -20,6 +21,8 @@ pub(crate) struct KeyListState {
     pub(crate) authority: Option<AuthorityView>,
     pub(crate) is_local_key_listed: bool,
     pub(crate) refusals: Vec<CertificateRefusal>,
+    /// The version of the list that has last removed a node of this site.
+    pub(crate) last_node_removal: Option<u64>,
 }
 
 impl KeyListState {
@@ -28,13 +31,15 @@ impl KeyListState {
         let trust = link.trust_state(&tenant)?;
         let (list, now) = (trust.key_list(), SystemTime::now());
         let listed = list.iter().flat_map(|list| list.certificates()).map(|c| &c.info);
+        let local = trust.local_certificate().info;
         let location = list.and_then(|list| list.authority_location.clone());
         Some(Self {
             certificates: listed.filter(|c| !trust.is_revoked(c)).map(|c| view(c, now)).collect(),
             authority: location
                 .map(|at| AuthorityView { site: at.site.to_string(), node: at.node }),
-            is_local_key_listed: list.is_some_and(|l| l.is_listed(&trust.local_certificate().info)),
+            is_local_key_listed: list.is_some_and(|l| l.is_listed(&local)),
             refusals: link.certificate_refusals(&tenant),
+            last_node_removal: list.and_then(|list| list.last_node_removal(&local.identity.name)),
         })
     }
 }
@@ -93,6 +98,27 @@ impl AgentSnapshot {
                 format!("{text}, and no machine has the authority"),
                 remedy!("restore its folder and restart that agent, or: {new_authority}"),
             ),
+        })
+    }
+
+    pub(super) fn unfinished_removal_warning(&self) -> Option<Finding> {
+        let (keys, state) = (&self.local.keys, &self.member_state);
+        let (version, (_, local_id)) = (keys.last_node_removal?, state.cluster_and_member_id?);
+        let is_shared = |c: &CertificateView| c.member == self.config.site && c.node.is_none();
+        if self.config.cluster.is_some() && keys.certificates.iter().any(is_shared) {
+            return Some(Finding::site_fault(
+                "a removed node has the key that the nodes share".to_owned(),
+                remedy!("on each node: {}", Tierce::PkiRotate),
+            ));
+        }
+        (!is_removal_finished(state.registry.as_ref()?, local_id, version)).then(|| {
+            Finding::site_fault(
+                "the site has not yet replaced the keys that a removed node knows".to_owned(),
+                remedy!(
+                    "wait a minute; then check that the agents of all nodes reach each other, and \
+                     read their logs"
+                ),
+            )
         })
     }
 

@@ -205,15 +205,24 @@ impl Run {
     fn replace_node(&mut self) {
         let (session, old) = (session_of(&self.settle(), ROME), self.machines.nodes().remove(0));
         let had_authority = self.authority_machine() == old;
+        self.add_node();
         self.machines.stop(std::slice::from_ref(&old));
         self.steal_key(&old);
         self.machines.node_ids.remove(0);
         self.reload_configs();
         let nodes = self.machines.nodes();
+        let typo = self.machines.run(&nodes[0], &["nodes", "remove", "p0", "--yes"]);
+        assert_ne!(typo.exit_code, 0, "{}", typo.stdout);
+        // One node misses the removal, and must still find its way back into the ring.
+        self.machines.stop(&nodes[2..]);
         self.machines.run_until_success(&nodes[0], &["nodes", "remove", &old, "--yes"]);
+        let history = self.machines.run(ROME, &["history"]).assert_success().stdout;
+        assert!(history.contains("paris has a new signing key"), "{history}");
+        self.machines.start(&nodes[2]);
         let ring_key = |node: &str| fs::read(self.machines.path(node, "data/site.key")).unwrap();
-        self.machines.wait_for("the ring has a new key", || {
-            ring_key(&nodes[0]) != ring_key(&old) && ring_key(&nodes[0]) == ring_key(&nodes[1])
+        assert_ne!(ring_key(&nodes[0]), ring_key(&old));
+        self.machines.wait_for("all nodes have the ring's new key", || {
+            nodes.iter().all(|node| ring_key(node) == ring_key(&nodes[0]))
         });
         if had_authority {
             // The removed disk has the old authority's key, and can sign any name.
@@ -222,8 +231,11 @@ impl Run {
         } else {
             assert_ne!(self.machines.run(&old, &["pki", "rotate"]).exit_code, 0);
         }
+        assert_eq!(session_of(&self.settle(), ROME), session);
+    }
 
-        let id = self.machines.node_ids[1] + 1;
+    fn add_node(&mut self) {
+        let (nodes, id) = (self.machines.nodes(), self.machines.node_ids[2] + 1);
         self.machines.node_ids.push(id);
         let new = format!("p{id}");
         self.machines.install(&new);
@@ -233,7 +245,7 @@ impl Run {
         }
         self.machines.join(&new, &nodes[1], &[]);
         self.machines.start(&new);
-        assert_eq!(session_of(&self.settle(), ROME), session);
+        self.settle();
     }
 
     fn replace_key(&mut self) {

@@ -1,4 +1,4 @@
-//! Handles `tierce pki new-authority`, and the part of `tierce nodes remove` that ends all trust.
+//! Handles `tierce pki new-authority`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tierce_api::control::Reply;
 use tierce_config::Config;
-use tierce_link::pki::{AuthorityLocation, CertInfo, Fingerprint, KeyList};
+use tierce_link::pki::{AuthorityLocation, KeyList};
 use tierce_link::{Ca, Name, Tenant};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_sys::fs::rename_durably;
@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep};
 use super::{HandlerResult, RequestContext};
 use crate::authority::{parse_tenant, serve_invitations_and_joins};
 use crate::control::response::{RequestError, error_view, exit_code, usage_error};
+use crate::keys::exchange_with_nodes;
 use crate::keys::proposal::change_key_list;
-use crate::keys::{exchange_with_nodes, ring_key};
 use crate::shared::AgentContext;
 
 /// A member's key is listed within a few seconds of its admission.
@@ -87,74 +87,16 @@ impl RequestContext<'_> {
         ledger_member_names(self.shared).await
     }
 
-    async fn inform_nodes(&self) {
+    pub(super) async fn inform_nodes(&self) {
         let config = self.shared.config();
         let site = config.local_member().filter(|_| config.cluster.is_some());
         if let (Some(site), Ok(tenant)) = (site, self.tenant()) {
             exchange_with_nodes(self.shared.host.link(), &tenant, &site.addresses).await;
         }
     }
-
-    pub(super) async fn retire_node(&self, node: &str) -> HandlerResult {
-        let (config, tenant) = (self.shared.config(), self.tenant()?);
-        if config.node.as_deref() == Some(node)
-            || config.local_site_nodes().iter().any(|listed| listed.name == node)
-        {
-            let message = format!("{node} is still in agent.toml of the node that acts");
-            let next = remedy!("delete it there, type {}, and repeat this", Tierce::ConfigReload);
-            return Err(not_now(message, "its key is still trusted", next));
-        }
-        let failed = |reason: &dyn std::fmt::Display| {
-            let next = remedy!("when {} shows a majority, repeat this", Tierce::Status);
-            not_now(format!("{node} is not shut out: {reason}"), "its keys may still work", next)
-        };
-        let site = Name::new(&config.site).map_err(|e| failed(&e))?;
-        let (index, _) = self.submit_command(Command::Read, None).await?;
-        let is_its_key = |key: &CertInfo| key.node.as_deref() == Some(node);
-        let new_ring_key = ring_key::key_file(&config).map(|_| ring_key::generate_key());
-        let new_ring_key = new_ring_key.transpose().map_err(|e| failed(&e))?;
-        let had_own_key =
-            self.key_list().is_some_and(|list| list.certificates_of(&site).any(is_its_key));
-        // The node may have obtained a key under a second name.
-        let nodes = config.local_site_nodes();
-        let is_unknown = |name: &String| !nodes.is_empty() && nodes.iter().all(|n| n.name != *name);
-        let edit = |list: &mut KeyList, _: &[Name]| {
-            list.retire_keys(&site, |key| {
-                is_its_key(key) || key.node.as_ref().is_some_and(is_unknown)
-            });
-            if let Some(key) = &new_ring_key {
-                list.set_ring_key(&site, Fingerprint::compute(key));
-            }
-        };
-        change_key_list(self.shared, &tenant, edit).await.map_err(|e| failed(&e))?;
-        let list = self.key_list();
-        let has_shared_key =
-            list.iter().flat_map(|list| list.certificates_of(&site)).any(|key| key.node.is_none());
-        let mut messages = vec![match (had_own_key, has_shared_key) {
-            (true, _) => format!("the key of {node} is retired"),
-            (false, false) => format!("the ledger lists no key of {node}"),
-            (false, true) => format!(
-                "{node} may have the key that the nodes share: type {} on each node, then repeat \
-                 this",
-                Tierce::PkiRotate
-            ),
-        }];
-        if let Some(key) = new_ring_key {
-            ring_key::store_next_key(&config, key).await.map_err(|e| failed(&e))?;
-            messages.push("the ring drops its old key as soon as all nodes are up".to_owned());
-        }
-        let its_location = AuthorityLocation { site, node: Some(node.to_owned()) };
-        if list.is_some_and(|list| list.authority_location == Some(its_location)) {
-            messages.push(format!("{node} had the authority"));
-            messages.push(self.replace_authority(None).await?);
-        } else {
-            self.inform_nodes().await;
-        }
-        Ok(self.success_reply(messages.join("; "), index, None))
-    }
 }
 
-fn not_now(message: String, effect: &str, next: Remedy) -> RequestError {
+pub(super) fn not_now(message: String, effect: &str, next: Remedy) -> RequestError {
     error_view(exit_code::NOT_NOW, message, effect, Tierce::Status, next).into()
 }
 

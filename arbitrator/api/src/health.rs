@@ -54,7 +54,10 @@ pub fn distrusted_clock_finding() -> Finding {
 /// A member with a stalled disk still renews leases, but cannot vote for a failover (S3).
 pub fn stalled_disk_finding(member: &str) -> Finding {
     let text = format!("the disk of {member} is stalled; a failover may be impossible");
-    let next_step = remedy!("at {member}: thaw, free up or repair the disk of the data directory");
+    let next_step = remedy!(
+        "unless one of its nodes has just failed, at {member}: thaw, free up or repair the disk of \
+         the data directory"
+    );
     Finding::new(Severity::Degraded, Cause::NoVote, text, next_step)
 }
 

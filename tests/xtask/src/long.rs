@@ -118,7 +118,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     }),
     long_rust_test_job("variants", "runs the slow variants of Rust tests", |cx| {
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-        let filter = "test(/^data::|_site_pair_survives|::two_nodes::/) - test(major_upgrade)";
+        let filter = "test(/^data::|_site_pair_survives/) - test(major_upgrade)";
         nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
     }),
     long_rust_test_job("twenty-years", "plays twenty years on shifted clocks", |cx| {

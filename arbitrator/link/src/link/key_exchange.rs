@@ -4,6 +4,7 @@
 //! tells the other what it would like to have listed. The response has the part of the ring's key
 //! that has changed with the last removal of a node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,7 @@ pub(super) struct KeyExchangeState {
     ring_key_suffix: Option<RingKeySuffix>,
     /// The last offer of each node, oldest first.
     received_offers: Vec<NodeOffer>,
+    distrusting_nodes: BTreeSet<String>,
 }
 
 impl Link {
@@ -78,6 +80,11 @@ impl Link {
     /// Returns the offers that other nodes have made since the last call.
     pub fn take_node_offers(&self) -> Vec<NodeOffer> {
         std::mem::take(&mut lock(&self.inner.key_exchange).received_offers)
+    }
+
+    /// The addresses of the nodes whose last exchange has failed because of either certificate.
+    pub fn distrusting_nodes(&self) -> BTreeSet<String> {
+        lock(&self.inner.key_exchange).distrusting_nodes.clone()
     }
 
     /// Swaps lists and offers with the node of this site at `address` (`host:port`). Returns the
@@ -95,8 +102,17 @@ impl Link {
         let tls = self.inner.tenants.get(tenant).ok_or_else(unknown)?;
         let (client, site) = (RequestClient(tls.clone()), &tls.local_cert.identity);
         let request = || encode_message(&self.inner, &tls, false);
-        let response = client.request_on_new_connection(&PROTOCOL, site, address, request).await?;
-        let response = postcard::from_bytes(&response)
+        let response = client.request_on_new_connection(&PROTOCOL, site, address, request).await;
+        {
+            let nodes = &mut lock(&self.inner.key_exchange).distrusting_nodes;
+            match &response {
+                Err(RequestError::Refused(r)) if r.is_about_certificate() => {
+                    nodes.insert(address.to_owned())
+                }
+                _ => nodes.remove(address),
+            };
+        }
+        let response = postcard::from_bytes(&response?)
             .map_err(|_| RequestError::InvalidResponse("malformed message"))?;
         Ok(receive_message(&self.inner, &tls, response).await)
     }

@@ -26,6 +26,13 @@ pub struct CertificateRefusal {
     pub refused_by: RefusedBy,
 }
 
+impl Refusal {
+    pub(super) fn is_about_certificate(self) -> bool {
+        use Refusal::{BadCertificate, OutsideValidityPeriod, Revoked, WrongCa};
+        matches!(self, BadCertificate | OutsideValidityPeriod | Revoked | WrongCa)
+    }
+}
+
 /// The credentials and lists that a link had loaded for one tenant at one moment.
 #[derive(Clone, Debug)]
 pub struct TrustState(Arc<TenantTls>);
@@ -101,8 +108,7 @@ impl Link {
 
 impl LinkState {
     pub(super) fn record_dial_refusal(&self, peer: &Identity, reason: Refusal, by: RefusedBy) {
-        use Refusal::{BadCertificate, OutsideValidityPeriod, Revoked, WrongCa};
-        if matches!(reason, BadCertificate | OutsideValidityPeriod | Revoked | WrongCa) {
+        if reason.is_about_certificate() {
             let refusal = CertificateRefusal { peer: peer.name.clone(), reason, refused_by: by };
             let mut refusals = lock(&self.certificate_refusals);
             refusals.retain(|_, (at, _)| at.elapsed() < REFUSAL_LIFETIME);

@@ -1,6 +1,7 @@
 //! Summarizes a CIB patch for operators, with one line of text per change.
 
 use tierce_cib::xml::{Document, Element};
+use tierce_trace::is_secret_key;
 
 /// Returns one line per change: `+` created, `-` deleted, `~` modified, `>` moved.
 pub(super) fn summarize_patch(old: &Document, patch: &Document) -> Vec<String> {
@@ -38,6 +39,10 @@ fn push_attribute_changes(
     let first = lines.len();
     for attr in change.children_named("change-list").flat_map(Element::children) {
         let name = attr.attr("name").unwrap_or("");
+        if name == "value" && old_value("name").is_some_and(is_secret_key) {
+            lines.push(format!("~ {path}: its secret value"));
+            continue;
+        }
         let old = old_value(name).map_or("(not set)".to_owned(), |value| format!("{value:?}"));
         let new = match (attr.attr("operation"), attr.attr("value")) {
             (Some("set"), Some(value)) => format!("{value:?}"),
@@ -90,5 +95,10 @@ mod tests {
             assert!(found.iter().any(|found| found == line), "{line}: {found:#?}");
         }
         assert_eq!(found.len(), 7, "{found:#?}");
+
+        let [old, new] =
+            [1, 2].map(|n| parse_cib(n, &format!("<p id='a' name='password' value='hunter{n}'/>")));
+        let found = summarize_patch(&old, &tierce_cib::patch::diff(&old, &new).expect("a patch"));
+        assert!(found.contains(&"~ p a: its secret value".to_owned()), "{found:#?}");
     }
 }

@@ -156,7 +156,16 @@ pub(super) fn create_invitation(
             invited.map_err(|e| pki::pki_failure(&e))?
         } else {
             let (dir, addresses) = (config.pki_dir(), config.authority_addresses());
-            call_authority(|| request_node_invitation(&dir, name, ttl, &addresses))?
+            let invited = call_authority(|| request_node_invitation(&dir, name, ttl, &addresses));
+            invited.map_err(|mut failure| {
+                failure.view.effect = "no invitation was made".to_owned();
+                failure.view.safer_alternative = remedy!(
+                    "check the agent that has the authority, which {} shows; if it is lost: {}",
+                    Tierce::Status,
+                    Tierce::PkiNewAuthority
+                );
+                failure
+            })?
         };
         let file =
             raw_config.into_invited_node_config(&text, name).map_err(|e| config_error(&e))?;

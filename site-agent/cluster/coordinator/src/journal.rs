@@ -72,6 +72,11 @@ impl JournalWrite {
 }
 
 impl Journal {
+    /// True if an agent has used the journal, and records may be missing.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.head.store_id != [0; 16] && !self.is_complete
+    }
+
     pub(crate) fn apply_write(&mut self, write: &JournalWrite) {
         if write.is_checkpoint {
             self.records.clear();

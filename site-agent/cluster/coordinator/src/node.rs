@@ -417,6 +417,7 @@ impl Node {
         self.ring_view.as_ref().map_or_else(RingQuorumState::default, |view| RingQuorumState {
             ring_seq: view.ring.seq,
             is_quorate: view.quorum.quorate,
+            has_majority: view.quorum.reason == tierce_ring::QuorumReason::Majority,
         })
     }
 

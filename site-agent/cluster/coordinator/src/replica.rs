@@ -29,6 +29,8 @@ pub(crate) enum ReplicaError {
 pub(crate) struct RingQuorumState {
     pub(crate) ring_seq: u64,
     pub(crate) is_quorate: bool,
+    /// Half of the votes can have quorum too, but may have missed what the other half has done.
+    pub(crate) has_majority: bool,
 }
 
 #[derive(Debug)]
@@ -73,9 +75,11 @@ impl Replica {
         replica
     }
 
-    /// Records `ring` in the stamp, unless it lacks quorum.
+    /// Records `ring` in the stamp, unless it lacks quorum. Half of a site counts only once the
+    /// other members have confirmed its journal. So an outdated node that was started alone does
+    /// not overwrite its peer later.
     pub(crate) fn record_quorate_ring(&mut self, ring: RingQuorumState) {
-        if ring.is_quorate {
+        if ring.is_quorate && (ring.has_majority || !self.agent_state.journal.is_unconfirmed()) {
             self.stamp.last_quorate_ring = ring.ring_seq;
         }
     }

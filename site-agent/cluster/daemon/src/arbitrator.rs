@@ -14,7 +14,7 @@ use tierce_sys::clock::boottime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use crate::limits::{ARBITRATOR_REDISCOVERY_TIME, ARBITRATOR_RETRY_DELAY};
+use crate::limits::ARBITRATOR_RETRY_DELAY;
 use crate::settings::ArbitratorSettings;
 
 /// A ring that has exactly half of the votes.
@@ -24,8 +24,6 @@ pub(crate) struct TiedRing {
     /// Names the members. The arbitrator's grant is for this name, so it outlasts a change of the
     /// ring that keeps the members.
     pub(crate) half_name: String,
-    /// The half has had no quorum since its start, so the other one may be serving.
-    pub(crate) is_newcomer: bool,
     /// How long this half lets the other one ask first.
     pub(crate) request_delay: Duration,
 }
@@ -70,36 +68,6 @@ impl ArbitratorClient {
     }
 }
 
-/// Makes a newcomer let its first grant lapse, and also the first one after each failed request. It
-/// may merely be the first to notice that the arbitrator is back, and would then fence the half
-/// that serves. All times are on the boot clock.
-#[derive(Debug, Default)]
-struct NewcomerPause {
-    /// `None` until the arbitrator has granted its vote, and again after each failed request.
-    ends_at: Option<Duration>,
-}
-
-impl NewcomerPause {
-    /// Returns true if the caller must ignore the answer. `None` stands for a failed request.
-    fn discards_answer(&mut self, now: Duration, answer: Option<Verdict>) -> bool {
-        match answer {
-            None => self.ends_at = None,
-            Some(Verdict::Granted(_)) if self.ends_at.is_none() => {
-                self.ends_at = Some(now + VERDICT_GRANT_DURATION + ARBITRATOR_REDISCOVERY_TIME);
-                return true;
-            }
-            // A restarted arbitrator denies everybody at first, so a denial changes nothing.
-            Some(_) => {}
-        }
-        false
-    }
-
-    /// A request within this time would renew the grant, even one for a new ring.
-    fn remaining(&self, now: Duration) -> Duration {
-        self.ends_at.map_or(Duration::ZERO, |ends_at| ends_at.saturating_sub(now))
-    }
-}
-
 async fn request_verdicts_while_tied(
     settings: ArbitratorSettings,
     mut tied_ring: watch::Receiver<Option<TiedRing>>,
@@ -117,17 +85,15 @@ async fn request_verdicts_while_tied(
     }
     let (mut cached_client, mut is_failing) = (None, false);
     let mut current_grant: Option<(String, Duration)> = None;
-    let (mut next_delay, mut newcomer_pause) = (None, NewcomerPause::default());
+    let mut next_delay = None;
     loop {
         let tied = tied_ring.borrow_and_update().clone();
         let delay = next_delay.take().or(tied.as_ref().map(|tied| tied.request_delay));
-        let is_newcomer = tied.as_ref().is_some_and(|tied| tied.is_newcomer);
-        let delay = delay.max(is_newcomer.then(|| newcomer_pause.remaining(boottime())));
         tokio::select! {
             changed = tied_ring.changed() => if changed.is_ok() { continue } else { return },
             () = sleep(delay.unwrap_or_default()), if tied.is_some() => {}
         }
-        let Some(TiedRing { ring, half_name: name, request_delay, .. }) = tied else {
+        let Some(TiedRing { ring, half_name: name, request_delay }) = tied else {
             continue;
         };
         let sent_at = boottime();
@@ -145,10 +111,6 @@ async fn request_verdicts_while_tied(
             }
             Err(reason) => Err(reason),
         };
-        if is_newcomer && newcomer_pause.discards_answer(boottime(), verdict.clone().ok()) {
-            is_failing = false;
-            continue;
-        }
         let delay = match &verdict {
             Ok(Verdict::Granted(_)) => VERDICT_GRANT_DURATION / 3,
             Ok(Verdict::Denied(time)) => *time.min(&VERDICT_GRANT_DURATION) + request_delay,
@@ -173,32 +135,6 @@ async fn request_verdicts_while_tied(
             .map(|until| Time::from_nanos(u64::try_from(until.as_nanos()).unwrap_or(u64::MAX)));
         if verdict_tx.send(TieVerdict { ring, expires_at }).await.is_err() {
             return;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const GRANT: Option<Verdict> = Some(Verdict::Granted(VERDICT_GRANT_DURATION));
-    const DENIAL: Option<Verdict> = Some(Verdict::Denied(VERDICT_GRANT_DURATION));
-
-    #[test]
-    fn newcomer_lets_the_first_grant_lapse_at_its_start_and_after_each_outage() {
-        let (mut pause, mut now) = (NewcomerPause::default(), Duration::ZERO);
-        for earlier_answers in [&[][..], &[None], &[None, DENIAL]] {
-            for answer in earlier_answers {
-                assert!(!pause.discards_answer(now, *answer));
-                assert_eq!(pause.remaining(now), Duration::ZERO);
-            }
-            assert!(pause.discards_answer(now, GRANT), "{earlier_answers:?}");
-            let time_for_other_half = pause.remaining(now + VERDICT_GRANT_DURATION);
-            assert!(time_for_other_half >= ARBITRATOR_REDISCOVERY_TIME);
-            now += pause.remaining(now);
-            for answer in [GRANT, DENIAL, GRANT] {
-                assert!(!pause.discards_answer(now, answer));
-            }
         }
     }
 }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use tierce_api::finding::Finding;
 use tierce_cib::ids::IdIndex;
 use tierce_cib::rules::RuleContext;
-use tierce_cib::values::{INFINITY, is_true, parse_score};
+use tierce_cib::values::{INFINITY, is_true, parse_bool, parse_score};
 use tierce_cib::views::options::ClusterOptions;
 use tierce_cib::views::ticket_deps::{
     TICKET_EXEMPTION_META_ATTRIBUTE, resources_with_meta_attribute, resources_without_ticket,
@@ -518,6 +518,17 @@ impl FindingCollector<'_> {
                 message("the cluster"),
                 Tierce::ClusterEndMaintenance,
                 remedy!("pcs property set maintenance-mode=false"),
+            );
+        }
+        let unmanaged = config_section_descendants(self.cib, "resources").filter(|pair| {
+            pair.attr("name") == Some("is-managed")
+                && pair.attr("value").and_then(parse_bool) == Some(false)
+        });
+        for id in unmanaged.filter_map(|pair| pair.parent()?.parent()?.id()) {
+            self.add_finding(
+                format!("{id} is unmanaged: it is not recovered, and its ticket cannot move"),
+                Tierce::ClusterEndResourceMaintenance(&id),
+                remedy!("pcs resource manage {id}"),
             );
         }
         let pairs = config_section_descendants(self.cib, "nodes")

@@ -69,8 +69,6 @@ pub const GUARD_STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const MAX_EVENT_LOOP_SLEEP: Duration = Duration::from_secs(5);
 /// The pause before the arbitrator is asked again to break a tie, after a request has failed.
 pub const ARBITRATOR_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A half that serves asks a returning arbitrator within this time, including one failed request.
-pub const ARBITRATOR_REDISCOVERY_TIME: Duration = Duration::from_secs(5);
 /// The pause between the fencings of a tie, once `fencing-max-attempts` of them have failed.
 pub const TIE_FENCING_RETRY_INTERVAL: Duration = Duration::from_mins(15);
 /// A tied half fences only after it has given the arbitrator this long to answer.

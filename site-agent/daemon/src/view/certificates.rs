@@ -1,5 +1,6 @@
 //! What status says about keys, certificates and the authority.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use tierce_api::control::{AuthorityView, CertificateView, Role};
@@ -23,6 +24,8 @@ pub(crate) struct KeyListState {
     pub(crate) refusals: Vec<CertificateRefusal>,
     /// The version of the list that has last removed a node of this site.
     pub(crate) last_node_removal: Option<u64>,
+    /// Their addresses.
+    pub(crate) distrusting_nodes: BTreeSet<String>,
 }
 
 impl KeyListState {
@@ -39,6 +42,7 @@ impl KeyListState {
                 .map(|at| AuthorityView { site: at.site.to_string(), node: at.node }),
             is_local_key_listed: list.is_some_and(|l| l.is_listed(&local)),
             refusals: link.certificate_refusals(&tenant),
+            distrusting_nodes: link.distrusting_nodes(),
             last_node_removal: list.and_then(|list| list.last_node_removal(&local.identity.name)),
         })
     }
@@ -99,6 +103,20 @@ impl AgentSnapshot {
                 remedy!("restore its folder and restart that agent, or: {new_authority}"),
             ),
         })
+    }
+
+    pub(super) fn distrusting_node_warning(&self) -> Option<Finding> {
+        let mut addresses = self.config.local_member()?.addresses.iter();
+        let address = addresses.find(|a| self.local.keys.distrusting_nodes.contains(*a))?;
+        Some(Finding::site_fault(
+            format!("this node and the one at {address} do not trust each other's certificates"),
+            remedy!(
+                "here: {}; then there: {} --replace; if that node had the authority, first: {}",
+                Tierce::Invite(&"NODE"),
+                Verb::Join,
+                Tierce::PkiNewAuthority
+            ),
+        ))
     }
 
     pub(super) fn unfinished_removal_warning(&self) -> Option<Finding> {

@@ -36,6 +36,8 @@ impl AgentSnapshot {
         let differences = self.differences();
         let mut warnings = self.headroom_warnings();
         warnings.extend(self.future_certificate_warning());
+        warnings.extend(self.unfinished_removal_warning());
+        warnings.extend(self.distrusting_node_warning());
         warnings.extend(super::differences::difference_warnings(&differences));
         let compared_sites = &self.local.site_comparison.sites;
         StatusView {
@@ -253,8 +255,9 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
         (Participation::OutOfService(Alarm::StoreRolledBack { .. }), _) => {
             remedy!(
                 "stop the agent, move the directories store and index away, start it; at a site of \
-                 many nodes, discard the journal instead, as docs/site.md describes; then, at \
-                 another site: {}",
+                 many nodes, start all nodes instead, or if the missing ones are lost: \
+                 tierce-site-node ask /var/lib/tierce/node.toml forget-journal; then, at another \
+                 site: {}",
                 Tierce::SitesAdmit(&member_state.local_name)
             )
         }

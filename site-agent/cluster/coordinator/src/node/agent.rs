@@ -98,6 +98,8 @@ impl Node {
             Message::JournalChunk { open_count, bytes, is_last: last }
                 if open_count == self.journal().head.open_count =>
             {
+                // An agent writes only to a journal that the other members have confirmed.
+                self.replica.record_quorate_ring(RingQuorumState { has_majority: true, ..ring });
                 self.apply_journal_chunk(&bytes, last, local_tag, is_safe);
             }
             Message::JournalComplete { open_count } => {
@@ -110,6 +112,7 @@ impl Node {
                 self.replica.agent_state_mut().active_node = None;
             }
             Message::DiscardJournal => {
+                self.stop_local_agent("its journal was discarded");
                 *self.replica.agent_state_mut() = ReplicatedAgentState::default();
                 let checkpoint = true;
                 self.persist_journal(JournalWrite {

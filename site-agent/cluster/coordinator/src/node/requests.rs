@@ -153,8 +153,10 @@ impl Node {
         let refusal = match self.active_agent_node() {
             _ if self.replica.is_awaiting_snapshot() => Some(ChangeError::Joining),
             _ if !self.ring_quorum_state().is_quorate => Some(ChangeError::NoQuorum),
-            Some(node) => Some(ChangeError::JournalInUse { node: node.to_owned() }),
-            None => None,
+            Some(node) if self.journal().is_complete => {
+                Some(ChangeError::JournalInUse { node: node.to_owned() })
+            }
+            _ => None,
         };
         if let Some(error) = refusal {
             return self.respond(request_id, Err(error));

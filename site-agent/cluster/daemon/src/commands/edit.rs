@@ -99,6 +99,9 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
                 pair_set.set(doc, name, "true");
             } else {
                 pair_set.unset(doc, name);
+                if matches!(scope, MaintenanceScope::Resource(_)) {
+                    pair_set.unset(doc, "is-managed");
+                }
             }
         }
         CibEdit::PreferNode(id, target) => {

@@ -259,6 +259,9 @@ fn service_state_from_dependents(
                 || is_disabled_by_target_role(&explanation)
             {
                 down.insert((DownReason::Disabled { resource_id: rsc.clone() }, name.to_owned()));
+            } else if facts.fail_counts.contains_key(name) && !explanation.managed {
+                // An administrator unmanages a resource in order to stop it by hand.
+                down.insert((DownReason::Unmanaged, name.to_owned()));
             } else if facts.fail_counts.contains_key(name) {
                 down.insert((DownReason::Failed, name.to_owned()));
                 state.failed_resources.insert(name.to_owned());

@@ -1,8 +1,8 @@
 //! Decides a tie: a ring that has exactly half of the site's votes.
 //!
 //! The ring wins if all absent nodes are off, or if the arbitrator votes for it. If the arbitrator
-//! does not answer, the ring fences the absent nodes in its turn. A ring that has just started must
-//! fence them in any case, and does so only with the arbitrator's vote.
+//! does not answer, the ring fences the absent nodes in its turn. A ring that has just started does
+//! neither, because the absent nodes may be serving, and may have a newer journal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use tierce_cib::ids::IdIndex;
 use tierce_cib::rules::RuleContext;
 use tierce_cib::values::is_true;
 use tierce_cib::views::options::ClusterOptions;
-use tierce_coordinator::limits::BOOT_GRACE_PERIOD;
 use tierce_coordinator::{Input, Role};
 use tierce_fencing::{Device, Fencer, FencingDelay};
 use tierce_ring::{Input as RingInput, NodeId, NodeSet, QuorumReason, RingId, View};
@@ -40,7 +39,6 @@ pub(super) struct TieState {
 
 struct Tie {
     members: NodeSet,
-    began_at: Duration,
     is_preferred: bool,
     turn: u32,
     /// Whether the arbitrator's last answer was a grant. `None` before its first answer.
@@ -88,7 +86,6 @@ impl NodeTask {
                 + HEALTH_CHECK_INTERVAL;
             self.tie.current = Some(Tie {
                 members,
-                began_at: now,
                 is_preferred,
                 turn: select_turn(is_preferred, settled_at <= now, is_lowest),
                 has_grant: None,
@@ -132,16 +129,11 @@ impl NodeTask {
             tie.cancel_tx.send_replace(());
             drop(self.membership.send_ring_input(RingInput::AbsentNodesOff { ring }).await);
         }
-        // A half that has won by proof keeps asking, so that a restarted node finds the vote taken.
-        let is_newcomer = quorum.reason == QuorumReason::NeedsProof;
-        let asks = !is_newcomer || tie.began_at + BOOT_GRACE_PERIOD <= now;
+        let asks = quorum.reason != QuorumReason::NeedsProof;
         self.arbitrator.request_verdicts_for(asks.then(|| TiedRing {
             ring,
             half_name: tie.members.iter().map(ToString::to_string).collect::<Vec<_>>().join("+"),
-            is_newcomer,
-            request_delay: if is_newcomer {
-                HEALTH_CHECK_INTERVAL
-            } else if tie.is_preferred || tie.has_grant == Some(true) {
+            request_delay: if tie.is_preferred || tie.has_grant == Some(true) {
                 Duration::ZERO
             } else {
                 // The halves notice the split up to one hold of the token apart.
@@ -149,16 +141,12 @@ impl NodeTask {
             },
         }));
         let is_denied = tie.has_grant == Some(false) && !unproven.is_empty();
-        let must_fence = match quorum.reason {
-            QuorumReason::NeedsArbitrator => !is_denied,
-            QuorumReason::NeedsProof => tie.has_grant == Some(true),
-            _ => false,
-        };
+        let must_fence = quorum.reason == QuorumReason::NeedsArbitrator && !is_denied;
         if !must_fence && !self.tie.fencings.is_empty() {
             tie.cancel_tx.send_replace(());
         }
         if must_fence && self.node.role() == Role::Coordinator {
-            self.start_tie_fencings(unproven, is_newcomer);
+            self.start_tie_fencings(unproven);
         }
         self.end_pending_tie_if_decided(now, quorum.quorate || is_denied);
     }
@@ -169,7 +157,7 @@ impl NodeTask {
         }
     }
 
-    fn start_tie_fencings(&mut self, mut nodes: Vec<String>, is_newcomer: bool) {
+    fn start_tie_fencings(&mut self, mut nodes: Vec<String>) {
         nodes.retain(|node| !self.tie.fencings.values().any(|target| target == node));
         if nodes.is_empty() || self.refresh_fencer().is_none() {
             return;
@@ -183,17 +171,10 @@ impl NodeTask {
                 && read_clock().monotonic < tie.fencing_failed_at + TIE_FENCING_RETRY_INTERVAL
         });
         // During maintenance, services may run on a node whose agent an administrator has stopped.
-        if is_true(options.get("maintenance-mode"))
-            || is_newcomer && !is_true(options.get("startup-fencing"))
-            || has_failed_too_often
-        {
+        if is_true(options.get("maintenance-mode")) || has_failed_too_often {
             return;
         }
-        let reason = if is_newcomer {
-            "it was not seen since the site started"
-        } else {
-            "it is lost, and no arbitrator breaks the tie"
-        };
+        let reason = "it is lost, and no arbitrator breaks the tie";
         for node in nodes {
             // The controller's call ids count upwards from the ring's number.
             let call = u64::MAX - self.allocate_request_id(None);

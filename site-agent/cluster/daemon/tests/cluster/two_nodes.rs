@@ -3,9 +3,9 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use tierce_api::control::{ControlOp, GetStatus};
 use tierce_cluster::commands::run_pacemaker_command;
 use tierce_cluster::control::query_fencing_history;
-use tierce_coordinator::limits::BOOT_GRACE_PERIOD;
 use tierce_rig::sites::{ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig};
 
 use super::harness::has_prerequisites;
@@ -128,22 +128,37 @@ fn tie_stops_fencing_after_the_configured_number_of_attempts() {
 }
 
 #[test]
-#[ignore = "waits for the boot grace period"]
-fn lone_node_fences_its_unseen_peer_after_the_grace_period() {
+fn outdated_node_that_was_started_alone_yields_to_its_returning_peer() {
     if !has_prerequisites(&[]) {
         return;
     }
     let (sites, host, idle) = start_pairs(false);
+    let boot = |n| {
+        let _ = std::fs::remove_file(sites.machine_file_path(n, "booted")); // Skips the boot delay.
+        sites.power_on(n).unwrap();
+    };
+    sites.bmc(idle).lock_machine().power_off();
+    wait_for_fencing(&sites, idle);
+    run_tierce_cli(&sites, host, &format!("cluster set power-{idle} pcmk_off_timeout=17s"))
+        .unwrap();
+    let hold = ControlOp::Hold { name: "web".to_owned(), note: String::new() };
+    wait_until(&sites, "the site has voted alone", || sites.call_agent(host, &hold)?.ok());
     for n in [host, idle] {
         sites.bmc(n).power_off().unwrap();
     }
-    std::fs::remove_file(sites.machine_file_path(host, "booted")).unwrap(); // Skips the boot delay.
-    for n in [host, idle] {
-        sites.power_on(n).unwrap(); // The other machine hangs in its boot.
-    }
-    sleep(BOOT_GRACE_PERIOD);
-    assert!(sites.find_active_agent(0).is_none(), "{}", sites.log_tails());
-    assert_eq!(sites.bmc(idle).ipmi_power_off_count(), 0, "{}", sites.log_tails());
-    wait_until(&sites, "the lone node acts for its site", || sites.find_active_agent(0));
-    assert_eq!(sites.bmc(idle).ipmi_power_off_count(), 1, "{}", sites.log_tails());
+    boot(idle);
+    let host_name = tierce_rig::cluster::BmcCluster::node_name(host);
+    wait_until(&sites, "the confirmation is accepted", || {
+        sites.bmc(idle).lock_machine().init_pid()?;
+        run_tierce_cli(&sites, idle, &format!("nodes confirm-off {host_name} --note looked")).ok()
+    });
+    wait_until(&sites, "the site is refused", || {
+        let status = sites.call_agent(idle, &GetStatus { linear: false })?.ok()?;
+        status.reason.contains("older copy").then_some(())
+    });
+
+    boot(host);
+    wait_until(&sites, "the site votes again", || sites.find_active_agent(0));
+    let cib = run_tierce_cli(&sites, idle, "cib show").unwrap();
+    assert!(cib.contains("17s"), "{cib}");
 }

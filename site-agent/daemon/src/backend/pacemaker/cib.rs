@@ -391,6 +391,8 @@ mod tests {
             off.failure_reason.is_none()
                 && off.missing_resource_finding.unwrap().remedy.contains("cluster start app")
         );
+        let unmanaged = state_with(r#"<nvpair id="r" name="is-managed" value="false"/>"#, count);
+        assert!(unmanaged.failure_reason.is_none() && !unmanaged.is_stuck_down, "{unmanaged:?}");
         let minor = state_with(r#"<nvpair id="r" name="critical" value="false"/>"#, count);
         assert_eq!((minor.failure_reason, minor.missing_resource_finding), (None, None));
         let pending = node_status_xml("", 0).replace(r#"op-status="0""#, r#"op-status="-1""#);

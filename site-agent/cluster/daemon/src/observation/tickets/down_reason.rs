@@ -17,6 +17,7 @@ pub(super) enum DownReason {
     NodeLost { node: String },
     NoCarrier { node: String, interface: String },
     Disabled { resource_id: String },
+    Unmanaged,
     Failed,
     AwaitingRecovery,
     InTransition,
@@ -55,6 +56,7 @@ impl DownReason {
                 format!("{resource} is on {interface} of {node}, which has no carrier")
             }
             Self::Disabled { .. } => format!("{resource} is disabled (target-role)"),
+            Self::Unmanaged => format!("{resource} is down, and in maintenance or unmanaged"),
             Self::Failed => {
                 format!("{resource} has failed, and its cluster does not start it again")
             }
@@ -80,6 +82,7 @@ impl DownReason {
                 remedy!("check the cable, or: {}", Tierce::NodesStandby(&node))
             }
             Self::Disabled { resource_id } => Remedy::from(Tierce::ClusterStart(&resource_id)),
+            Self::Unmanaged => remedy!("start it by hand, or end that: {}", Tierce::Cluster),
             Self::Failed | Self::AwaitingRecovery => {
                 remedy!("repair it, then: {}", Tierce::ClusterCleanup(&resource))
             }

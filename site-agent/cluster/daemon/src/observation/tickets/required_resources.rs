@@ -189,6 +189,9 @@ impl RequiredResources {
                     DownReason::AwaitingRecovery
                 } else if instances.iter().any(|instance| instance.role != "Stopped") {
                     DownReason::Unpromoted
+                } else if state.is_granted && !first.managed {
+                    is_explained = true;
+                    DownReason::Unmanaged
                 } else if facts.fail_counts.contains_key(name) {
                     failed_resources.push(name.clone());
                     DownReason::Failed

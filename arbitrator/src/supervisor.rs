@@ -314,6 +314,7 @@ fn start_member_blocking(
         store_dir: dir.store_dir(),
         pki_dir: dir.pki_dir(),
         shared_settings_digest: [0; 16],
+        has_services_on_other_nodes: false,
         founding_plan: None,
         peers: Vec::new(),
         quota: quota.link_quota(),

@@ -55,8 +55,8 @@ pub fn distrusted_clock_finding() -> Finding {
 pub fn stalled_disk_finding(member: &str) -> Finding {
     let text = format!("the disk of {member} is stalled; a failover may be impossible");
     let next_step = remedy!(
-        "unless one of its nodes has just failed, at {member}: thaw, free up or repair the disk of \
-         the data directory"
+        "at {member}: thaw, free up or repair the disk of the data directory; a node's failure \
+         looks the same for a few seconds"
     );
     Finding::new(Severity::Degraded, Cause::NoVote, text, next_step)
 }

@@ -100,6 +100,9 @@ pub struct MemberOptions {
     /// Tried before the addresses in the ledger. Arbitrators never dial.
     pub peers: Vec<ConfiguredPeer>,
     pub quota: TenantQuota,
+    /// True at a site of Pacemaker. Its other nodes keep the services, and would stop them if this
+    /// member waited for its previous lease after a boot (R5e).
+    pub has_services_on_other_nodes: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -262,7 +265,9 @@ impl Host {
         let origin = match marked_seq {
             None if has_moved => StoreOrigin::OtherMachine,
             // Without a tmpfs, a boot looks like a restart, whose services must not wait.
-            None if marker.is_some() => StoreOrigin::EarlierBoot,
+            None if marker.is_some() && !options.has_services_on_other_nodes => {
+                StoreOrigin::EarlierBoot
+            }
             _ => StoreOrigin::SameBoot,
         };
         let journal_info = OpenedJournalInfo {

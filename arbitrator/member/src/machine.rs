@@ -102,7 +102,7 @@ impl MachineRecord {
     }
 
     /// Call this once the old machine can no longer take part.
-    pub(crate) fn accept_move(&self) {
+    pub fn accept_move(&self) {
         self.write(MachineIdentity::local());
     }
 

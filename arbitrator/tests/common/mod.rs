@@ -322,6 +322,7 @@ impl SitePair {
                     store_dir: fixture.member_path(&format!("{name}-store")),
                     pki_dir,
                     shared_settings_digest: [7; 16],
+                    has_services_on_other_nodes: false,
                     founding_plan: Some(plan.clone()),
                     peers: peers
                         .map(|m| ConfiguredPeer {

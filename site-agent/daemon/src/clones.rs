@@ -131,6 +131,28 @@ pub(crate) fn own_finding(shared: &AgentContext, config: &Config) -> Option<Find
         .then(|| describe_local_clone(config))
 }
 
+/// A node that has never acted must still notice if it is part of a copy of the site. A node with
+/// new hardware is no such part once it shares a ring with the confirmed journal.
+pub(crate) async fn update_machine_record(config: Config) {
+    const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+    let record = tierce_member::MachineRecord::beside(&crate::stores::store_dir(&config));
+    let detected = tokio::task::spawn_blocking(move || record.detect_move().then_some(record));
+    let (Ok(Some(record)), Some(node)) = (detected.await, config.node_settings()) else { return };
+    let query = || {
+        let request = tierce_cluster::request::GetState;
+        tierce_cluster::control::call_node_async(&node.control_socket, request, POLL_INTERVAL)
+    };
+    while !query().await.is_ok_and(|state| state.quorate && state.is_journal_confirmed) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let _ = tokio::task::spawn_blocking(move || record.accept_move()).await;
+}
+
+pub(crate) fn describe_wait_after_boot() -> Finding {
+    let text = "this site has booted, and starts its tickets only when their old lease has ended";
+    Finding::site_fault(text.to_owned(), remedy!("wait one lease time: {}", Tierce::StatusWatch))
+}
+
 /// For a store that too few voters have confirmed on this machine (R5e).
 pub(crate) fn describe_moved_store() -> Finding {
     let remedy = remedy!(

@@ -66,7 +66,7 @@ pub(super) struct KeyExchangeState {
     ring_key_suffix: Option<RingKeySuffix>,
     /// The last offer of each node, oldest first.
     received_offers: Vec<NodeOffer>,
-    distrusting_nodes: BTreeSet<String>,
+    untrusted_node_addresses: BTreeSet<String>,
 }
 
 impl Link {
@@ -83,8 +83,8 @@ impl Link {
     }
 
     /// The addresses of the nodes whose last exchange has failed because of either certificate.
-    pub fn distrusting_nodes(&self) -> BTreeSet<String> {
-        lock(&self.inner.key_exchange).distrusting_nodes.clone()
+    pub fn untrusted_node_addresses(&self) -> BTreeSet<String> {
+        lock(&self.inner.key_exchange).untrusted_node_addresses.clone()
     }
 
     /// Swaps lists and offers with the node of this site at `address` (`host:port`). Returns the
@@ -104,7 +104,7 @@ impl Link {
         let request = || encode_message(&self.inner, &tls, false);
         let response = client.request_on_new_connection(&PROTOCOL, site, address, request).await;
         {
-            let nodes = &mut lock(&self.inner.key_exchange).distrusting_nodes;
+            let nodes = &mut lock(&self.inner.key_exchange).untrusted_node_addresses;
             match &response {
                 Err(RequestError::Refused(r)) if r.is_about_certificate() => {
                     nodes.insert(address.to_owned())

@@ -66,8 +66,8 @@ impl Link {
         self.inner.served_authority(tenant)
     }
 
-    /// Stores a list, with this machine's renewed certificate, and enforces it. A list that does not
-    /// meet the conditions of its `source` has no effect.
+    /// Stores a list, with this machine's renewed certificate, and enforces it. A list that does
+    /// not meet the conditions of its `source` has no effect.
     ///
     /// # Errors
     ///

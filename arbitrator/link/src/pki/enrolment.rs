@@ -95,8 +95,8 @@ impl Ca {
     ///
     /// # Errors
     ///
-    /// Refuses an unknown, used, void or expired secret, an identity other than the invited one, and a
-    /// malformed CSR. Ledger and signing failures yield `Internal`.
+    /// Refuses an unknown, used, void or expired secret, an identity other than the invited one,
+    /// and a malformed CSR. Ledger and signing failures yield `Internal`.
     pub fn redeem_invitation(
         &self,
         proof: &SecretProof,

@@ -79,10 +79,14 @@ struct MemberKeys {
     min_list_version: u64,
     /// The version in which a node was last removed, or zero.
     node_removed_in: u64,
+    /// A removed node has the listed key that names no node.
+    is_shared_key_exposed: bool,
     /// The version in which the whole member was removed, until it has a key again.
     removed_in: Option<u64>,
-    /// The SHA-256 of the key that the site's ring has got since then.
+    /// The SHA-256 of the key that the site's ring must use.
     ring_key: Option<Fingerprint>,
+    /// A node was removed since then. The key stays listed, so that its rotation can finish.
+    is_ring_key_exposed: bool,
 }
 
 impl MemberKeys {
@@ -140,6 +144,15 @@ impl KeyList {
 
     pub fn ring_key(&self, site: &Name) -> Option<Fingerprint> {
         self.members.get(site)?.ring_key
+    }
+
+    pub fn is_ring_key_exposed(&self, site: &Name) -> bool {
+        self.members.get(site).is_some_and(|member| member.is_ring_key_exposed)
+    }
+
+    /// True while a removed node has a key that other nodes of `site` still use.
+    pub fn is_shared_key_exposed(&self, site: &Name) -> bool {
+        self.members.get(site).is_some_and(|member| member.is_shared_key_exposed)
     }
 
     /// The version that has last removed a node of `site`, which must then replace its secrets.
@@ -200,7 +213,7 @@ impl KeyList {
 
     fn bytes_to_endorse(&self) -> Vec<u8> {
         let content = (self.version, &self.authority, &self.authority_location, &self.members);
-        postcard::to_stdvec(&("tierce key list 1", content)).unwrap_or_default()
+        postcard::to_stdvec(&("endorsed key list 1", content)).unwrap_or_default()
     }
 
     pub(super) fn endorse(&mut self, member: &MemberCredentials) {
@@ -319,7 +332,8 @@ impl KeyList {
     }
 
     pub fn set_ring_key(&mut self, site: &Name, key: Fingerprint) {
-        self.members.entry(site.clone()).or_default().ring_key = Some(key);
+        let member = self.members.entry(site.clone()).or_default();
+        (member.ring_key, member.is_ring_key_exposed) = (Some(key), false);
     }
 
     /// Retires the keys of `member` that `is_removed` selects, and voids its open invitations.
@@ -329,17 +343,26 @@ impl KeyList {
         member.min_list_version = self.version;
     }
 
-    /// Makes `site` replace its ring's key and its signing key.
-    pub fn record_node_removal(&mut self, site: &Name) {
+    /// Retires the keys of the nodes that `is_removed` selects by name, and makes `site` replace
+    /// its ring's key and its signing key. `None` stands for the key that several nodes share.
+    pub fn remove_nodes(&mut self, site: &Name, is_removed: impl Fn(Option<&str>) -> bool) {
+        let had_key = self.certificates_of(site).any(|key| is_removed(key.node.as_deref()));
+        self.retire_keys(site, |key| is_removed(key.node.as_deref()));
+        let has_shared_key = self.certificates_of(site).any(|key| key.node.is_none());
         let member = self.members.entry(site.clone()).or_default();
-        (member.node_removed_in, member.ring_key) = (self.version, None);
+        (member.node_removed_in, member.is_ring_key_exposed) = (self.version, true);
+        member.is_shared_key_exposed = has_shared_key && (member.is_shared_key_exposed || !had_key);
     }
 
     /// Drops the keys of all other members.
     pub fn retain_members(&mut self, is_member: impl Fn(&Name) -> bool) {
         for (_, member) in self.members.iter_mut().filter(|(name, _)| !is_member(name)) {
-            (member.certificates, member.ring_key, member.node_removed_in) = (Vec::new(), None, 0);
-            member.removed_in.get_or_insert(self.version);
+            *member = MemberKeys {
+                has_nodes: member.has_nodes,
+                min_list_version: member.min_list_version,
+                removed_in: member.removed_in.or(Some(self.version)),
+                ..MemberKeys::default()
+            };
         }
         self.authority_location.take_if(|location| !is_member(&location.site));
         let removed = self.members.iter().filter_map(|(name, m)| Some((m.removed_in?, name)));

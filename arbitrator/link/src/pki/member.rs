@@ -179,9 +179,15 @@ pub(crate) fn adopt_key_list(
         KeyListSource::LocalCommit => true,
         KeyListSource::Node => {
             let is_revoked = |c: &Certificate| member.crl.iter().any(|crl| crl.revokes(&c.info));
-            list.version() > stored.version()
-                && stored.trusts_endorser_of(&list)
-                && !list.verify_endorser().is_some_and(is_revoked)
+            let is_trusted =
+                stored.trusts_endorser_of(&list) && !list.verify_endorser().is_some_and(is_revoked);
+            if !is_trusted {
+                tracing::warn!(
+                    "ignoring a list of keys from an unknown or removed machine; if this node has \
+                     been off for long, invite it again and join with --replace"
+                );
+            }
+            is_trusted && list.version() > stored.version()
         }
     };
     if !is_related || !is_acceptable {

@@ -376,6 +376,7 @@ mod tests {
             settled: None,
             alarms: vec!["something".to_owned()],
             active_agent_node: Some("n2".to_owned()),
+            is_journal_confirmed: true,
             withheld_fencings: vec!["n3 may be booting".to_owned()],
         };
         let output = format_status(

@@ -304,7 +304,9 @@ impl Diagnose for ChangeError {
             Self::JournalInUse { node } => Diagnosis::nothing_changed(format!(
                 "the agent of {node} is active and uses this journal"
             ))
-            .with_remedy(remedy!("stop it first")),
+            .with_remedy(remedy!(
+                "if it is an older copy: stop tierce-agent on all nodes, start it, and repeat this"
+            )),
             Self::BlockingConsequences(consequences) => {
                 Diagnosis::nothing_changed(format_consequences(consequences))
             }

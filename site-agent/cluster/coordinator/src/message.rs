@@ -137,10 +137,13 @@ pub enum NodeCommand {
 pub(crate) struct ReplicaStamp {
     /// The last quorate ring in which the replica was changed.
     pub(crate) last_quorate_ring: u64,
-    /// The CIB's `admin_epoch`, `epoch` and `num_updates`, in that order.
-    pub(crate) cib_version: [u64; 3],
-    /// The journal's `open_count` and `records_written`.
+    /// The CIB's `admin_epoch` and `epoch`.
+    pub(crate) config_version: [u64; 2],
+    /// The journal's `records_written` and `open_count`. An outdated node that runs alone opens the
+    /// journal and updates its status, but writes no record.
     pub(crate) journal_position: (u64, u64),
+    /// The CIB's `num_updates`.
+    pub(crate) status_version: u64,
     /// A hash over every version that the replica has had. It tells apart replicas that reached the
     /// same version by different paths.
     pub(crate) history_hash: u64,

@@ -64,12 +64,13 @@ impl Replica {
             stamp: ReplicaStamp::default(),
             messages_awaiting_snapshot: None,
         };
-        let (version, journal) = (replica.cib_version(), replica.journal_position());
+        let [admin_epoch, epoch, status_version] = replica.cib_version();
         let last_quorate_ring = replica.agent_state.journal.head.last_quorate_ring;
         replica.stamp = ReplicaStamp {
             last_quorate_ring,
-            cib_version: version,
-            journal_position: journal,
+            config_version: [admin_epoch, epoch],
+            journal_position: replica.journal_position(),
+            status_version,
             ..ReplicaStamp::default()
         };
         replica
@@ -92,7 +93,7 @@ impl Replica {
 
     fn journal_position(&self) -> (u64, u64) {
         let head = self.agent_state.journal.head;
-        (head.open_count, head.records_written)
+        (head.records_written, head.open_count)
     }
 
     pub(crate) fn agent_state(&self) -> &ReplicatedAgentState {
@@ -212,12 +213,14 @@ impl Replica {
 
     /// Must be called after every change of the replica.
     pub(crate) fn update_stamp(&mut self, ring: RingQuorumState) {
-        self.stamp.cib_version = self.cib_version();
+        let cib_version @ [admin_epoch, epoch, status_version] = self.cib_version();
+        (self.stamp.config_version, self.stamp.status_version) =
+            ([admin_epoch, epoch], status_version);
         self.stamp.journal_position = self.journal_position();
         self.record_quorate_ring(ring);
         // FNV-1a over the sequence of versions: compact, and identical on all nodes.
-        let (opened, written) = self.stamp.journal_position;
-        let numbers = self.stamp.cib_version.into_iter().chain([opened, written]);
+        let (written, opened) = self.stamp.journal_position;
+        let numbers = cib_version.into_iter().chain([opened, written]);
         let numbers = numbers.flat_map(u64::to_le_bytes);
         self.stamp.history_hash = numbers
             .fold(self.stamp.history_hash ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {

@@ -228,6 +228,8 @@ pub struct NodeState {
     /// The node whose agent acts for the site.
     #[serde(rename = "acting")]
     pub active_agent_node: Option<String>,
+    /// The other members of the ledger have accepted the site's journal.
+    pub is_journal_confirmed: bool,
     /// One message for each node whose fencing the coordinator withholds, with the reason.
     #[serde(rename = "spared")]
     pub withheld_fencings: Vec<String>,

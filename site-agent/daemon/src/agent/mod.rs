@@ -259,9 +259,7 @@ async fn run_in_role(
 ) -> Result<ExitAction, StartError> {
     if backend.is_clustered() {
         startup::require_site_certificate(&config)?;
-        // A node that has never acted must still notice if it is part of a copy of the site.
-        let record = tierce_member::MachineRecord::beside(&crate::stores::store_dir(&config));
-        tokio::task::spawn_blocking(move || record.detect_move());
+        tokio::spawn(crate::clones::update_machine_record(config.clone()));
     }
     let active_config = SharedConfig::new(config.clone());
     crate::trail::spawn_delivery(active_config.clone())

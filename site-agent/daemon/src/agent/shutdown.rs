@@ -86,6 +86,7 @@ impl Agent {
             ShutdownKind::Immediate { is_success: false } => ExitAction::Exit(ExitCode::FAILURE),
             ShutdownKind::Deactivated(reason) => {
                 tracing::warn!("this agent is no longer active: {reason}");
+                super::site_file::mark_involuntary_restart(&self.shared.config());
                 ExitAction::Restart
             }
             ShutdownKind::Restart(action) => action,

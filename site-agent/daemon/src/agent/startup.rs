@@ -384,6 +384,7 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
         pki_dir: config.pki_dir(),
         shared_settings_digest: config.shared_settings_digest(),
         peers: peer_addresses(config),
+        has_services_on_other_nodes: config.cluster.is_some() && config.node_settings().is_none(),
         founding_plan: Some(config.founding_plan()),
         quota: TenantQuota::default(),
     })

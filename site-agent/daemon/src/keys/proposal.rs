@@ -154,12 +154,11 @@ impl KeyListInputs<'_> {
         let is_shared_key_unused = !nodes.is_empty()
             && nodes.iter().all(|node| has_own_key(&node.name))
             && keys().any(|key| key.node.is_none());
-        if is_shared_key_unused {
+        if is_shared_key_unused && list.is_shared_key_exposed(site) {
+            // Until now, a removed node could fetch the ring's new key with it.
+            list.remove_nodes(site, |node| node.is_none());
+        } else if is_shared_key_unused {
             list.retire_keys(site, |key| key.node.is_none());
-            // Until now, a removed node could fetch the ring's new key with the shared one.
-            if list.last_node_removal(site).is_some() {
-                list.record_node_removal(site);
-            }
         }
     }
 }

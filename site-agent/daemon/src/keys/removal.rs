@@ -43,17 +43,24 @@ pub(super) async fn replace_known_secrets(
         return Ok(());
     }
     if ring_key::key_file(config).is_some() {
-        let listed = list.ring_key(site);
-        if rotation.is_new_key_due(listed) {
+        let is_exposed = list.is_ring_key_exposed(site);
+        if rotation.is_new_key_due(is_exposed) {
             let key = ring_key::create_next_key(config).await?;
             let edit = |list: &mut KeyList, _: &[Name]| list.set_ring_key(site, key);
             return Ok(change_key_list(shared, tenant, edit).await?);
         }
-        if !listed.is_some_and(|key| rotation.has_finished(key)) {
+        if is_exposed || !list.ring_key(site).is_some_and(|key| rotation.has_finished(key)) {
             return Ok(());
         }
     }
     let Some(version) = unfinished_removal(shared, list).await else { return Ok(()) };
+    // The other site's generation may win, and would bring the old key back.
+    let is_split = shared.member.inspect(|member, _| {
+        Some(member.registry()?.configuration().site_lagging_after_forced_grant().is_some())
+    });
+    if is_split.await.flatten() != Some(false) {
+        return Ok(());
+    }
     match shared.member.replace_signing_key(version).await {
         CommandOutcome::Done { .. } => Ok(()),
         CommandOutcome::Refused(refusal) => Err(KeyListError::NotCommitted(refusal.reason).into()),

@@ -70,11 +70,11 @@ impl RingKeyRotation {
         self.phase == Phase::Done && self.wanted == Some(key)
     }
 
-    /// True if the list needs another key than `listed`, and no rotation is under way here.
-    pub(super) fn is_new_key_due(&self, listed: Option<Fingerprint>) -> bool {
+    /// True if the ring needs another key than the listed one, and no rotation is under way here.
+    pub(super) fn is_new_key_due(&self, is_listed_key_exposed: bool) -> bool {
         match self.phase {
-            Phase::Missing { since } => listed.is_none() || since.elapsed() >= FETCH_TIMEOUT,
-            Phase::Done => listed.is_none(),
+            Phase::Missing { since } => since.elapsed() >= FETCH_TIMEOUT,
+            Phase::Done => is_listed_key_exposed,
             Phase::Stored | Phase::Loaded | Phase::InUse => false,
         }
     }

@@ -24,8 +24,8 @@ pub(crate) struct KeyListState {
     pub(crate) refusals: Vec<CertificateRefusal>,
     /// The version of the list that has last removed a node of this site.
     pub(crate) last_node_removal: Option<u64>,
-    /// Their addresses.
-    pub(crate) distrusting_nodes: BTreeSet<String>,
+    pub(crate) is_shared_key_exposed: bool,
+    pub(crate) untrusted_node_addresses: BTreeSet<String>,
 }
 
 impl KeyListState {
@@ -42,7 +42,9 @@ impl KeyListState {
                 .map(|at| AuthorityView { site: at.site.to_string(), node: at.node }),
             is_local_key_listed: list.is_some_and(|l| l.is_listed(&local)),
             refusals: link.certificate_refusals(&tenant),
-            distrusting_nodes: link.distrusting_nodes(),
+            untrusted_node_addresses: link.untrusted_node_addresses(),
+            is_shared_key_exposed: list
+                .is_some_and(|l| l.is_shared_key_exposed(&local.identity.name)),
             last_node_removal: list.and_then(|list| list.last_node_removal(&local.identity.name)),
         })
     }
@@ -105,9 +107,9 @@ impl AgentSnapshot {
         })
     }
 
-    pub(super) fn distrusting_node_warning(&self) -> Option<Finding> {
+    pub(super) fn untrusted_node_warning(&self) -> Option<Finding> {
         let mut addresses = self.config.local_member()?.addresses.iter();
-        let address = addresses.find(|a| self.local.keys.distrusting_nodes.contains(*a))?;
+        let address = addresses.find(|a| self.local.keys.untrusted_node_addresses.contains(*a))?;
         Some(Finding::site_fault(
             format!("this node and the one at {address} do not trust each other's certificates"),
             remedy!(
@@ -122,8 +124,7 @@ impl AgentSnapshot {
     pub(super) fn unfinished_removal_warning(&self) -> Option<Finding> {
         let (keys, state) = (&self.local.keys, &self.member_state);
         let (version, (_, local_id)) = (keys.last_node_removal?, state.cluster_and_member_id?);
-        let is_shared = |c: &CertificateView| c.member == self.config.site && c.node.is_none();
-        if self.config.cluster.is_some() && keys.certificates.iter().any(is_shared) {
+        if keys.is_shared_key_exposed {
             return Some(Finding::site_fault(
                 "a removed node has the key that the nodes share".to_owned(),
                 remedy!("on each node: {}", Tierce::PkiRotate),

@@ -19,7 +19,7 @@ use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::timing::format_exact_duration;
 
 use super::AgentSnapshot;
-use crate::clones::describe_moved_store;
+use crate::clones::{describe_moved_store, describe_wait_after_boot};
 use crate::format::saturating_millis;
 use crate::limits::MAX_REPORTED_FINDINGS;
 
@@ -36,8 +36,9 @@ impl AgentSnapshot {
         let differences = self.differences();
         let mut warnings = self.headroom_warnings();
         warnings.extend(self.future_certificate_warning());
+        warnings.extend(member_state.awaits_previous_lease.then(describe_wait_after_boot));
         warnings.extend(self.unfinished_removal_warning());
-        warnings.extend(self.distrusting_node_warning());
+        warnings.extend(self.untrusted_node_warning());
         warnings.extend(super::differences::difference_warnings(&differences));
         let compared_sites = &self.local.site_comparison.sites;
         StatusView {
@@ -255,7 +256,7 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
         (Participation::OutOfService(Alarm::StoreRolledBack { .. }), _) => {
             remedy!(
                 "stop the agent, move the directories store and index away, start it; at a site of \
-                 many nodes, start all nodes instead, or if the missing ones are lost: \
+                 many nodes, start all nodes instead, and if that does not help: \
                  tierce-site-node ask /var/lib/tierce/node.toml forget-journal; then, at another \
                  site: {}",
                 Tierce::SitesAdmit(&member_state.local_name)

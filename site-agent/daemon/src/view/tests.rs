@@ -91,6 +91,7 @@ impl ViewFixture {
             config_digest: config.shared_settings_digest(),
             participation: Participation::Active,
             lacks_confirmations_after_move: false,
+            awaits_previous_lease: false,
             cluster_and_member_id: Some((ClusterId([1; 16]), MemberId(1))),
             leader: Some(member_name("zurich")),
             is_leader: false,

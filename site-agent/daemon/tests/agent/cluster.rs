@@ -259,6 +259,7 @@ fn spawn_arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
                 store_dir: dir.join("store"),
                 pki_dir: dir.join("pki"),
                 shared_settings_digest: [0; 16],
+                has_services_on_other_nodes: false,
                 founding_plan: None,
                 peers: Vec::new(),
                 quota: TenantQuota::default(),

@@ -216,13 +216,13 @@ impl Run {
         // One node misses the removal, and must still find its way back into the ring.
         self.machines.stop(&nodes[2..]);
         self.machines.run_until_success(&nodes[0], &["nodes", "remove", &old, "--yes"]);
-        let history = self.machines.run(ROME, &["history"]).assert_success().stdout;
+        let history = self.machines.run(ROME, &["tickets", "history"]).assert_success().stdout;
         assert!(history.contains("paris has a new signing key"), "{history}");
         self.machines.start(&nodes[2]);
         let ring_key = |node: &str| fs::read(self.machines.path(node, "data/site.key")).unwrap();
-        assert_ne!(ring_key(&nodes[0]), ring_key(&old));
         self.machines.wait_for("all nodes have the ring's new key", || {
-            nodes.iter().all(|node| ring_key(node) == ring_key(&nodes[0]))
+            ring_key(&nodes[0]) != ring_key(&old)
+                && nodes.iter().all(|node| ring_key(node) == ring_key(&nodes[0]))
         });
         if had_authority {
             // The removed disk has the old authority's key, and can sign any name.

@@ -98,8 +98,6 @@ impl Node {
             Message::JournalChunk { open_count, bytes, is_last: last }
                 if open_count == self.journal().head.open_count =>
             {
-                // An agent writes only to a journal that the other members have confirmed.
-                self.replica.record_quorate_ring(RingQuorumState { has_majority: true, ..ring });
                 self.apply_journal_chunk(&bytes, last, local_tag, is_safe);
             }
             Message::JournalComplete { open_count } => {

@@ -92,6 +92,7 @@ impl PacemakerComparisonFixture {
                 settled: None,
                 alarms: Vec::new(),
                 active_agent_node: None,
+                is_journal_confirmed: false,
                 withheld_fencings: Vec::new(),
             },
             calling_resource: Some("db".to_owned()),

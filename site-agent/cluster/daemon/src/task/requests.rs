@@ -208,6 +208,7 @@ impl NodeTask {
             settled: (role == Role::Coordinator).then(|| self.node.is_idle_coordinator()),
             alarms: self.recent_alarms.clone(),
             active_agent_node: self.node.active_agent_node().map(str::to_owned),
+            is_journal_confirmed: self.node.journal().is_complete,
             withheld_fencings: self
                 .node
                 .withheld_fencings()

@@ -10,7 +10,7 @@ use tierce_cluster::findings::{self, ClusterManager};
 use tierce_cluster::settings::NodeSettings;
 use tierce_rig::cluster::{BmcCluster, node_settings};
 use tierce_rig::poll_until;
-use tierce_rig::sites::{self, MultiNodeOptions, MultiNodeRig, site_machine_indices};
+use tierce_rig::sites::{self, MultiNodeOptions, MultiNodeRig};
 use tierce_tests::wait::wait_for;
 
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, has_prerequisites};
@@ -149,9 +149,8 @@ fn new_active_agent_alerts_on_fencing_of_previous_active_node() {
         "\n[[alert]]\nname = 'log'\non = ['fencing']\n\
          program = ['/bin/sh', '-c', 'echo $TIERCE_ALERT_TEXT >>{log}']\n",
     );
-    for file in site_machine_indices(0).map(|n| sites.machine_file_path(n, "agent.toml")) {
-        fs::write(&file, fs::read_to_string(&file).unwrap() + &alert).unwrap();
-    }
+    let text = fs::read_to_string(sites.machine_file_path(first, "agent.toml")).unwrap() + &alert;
+    super::site_file::reload_with(&sites, first, &text);
     sites.bmc(first).lock_machine().power_off();
     let (read, text) =
         (|| fs::read_to_string(&log), format!("has fenced {}", BmcCluster::node_name(first)));

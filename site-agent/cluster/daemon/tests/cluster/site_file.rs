@@ -30,14 +30,14 @@ fn write_file(sites: &MultiNodeRig, n: usize, text: &str) {
     fs::write(sites.machine_file_path(n, "agent.toml"), text).unwrap();
 }
 
-fn signal_agent(sites: &MultiNodeRig, n: usize, signal: Signal) {
+pub(super) fn signal_agent(sites: &MultiNodeRig, n: usize, signal: Signal) {
     let processes = sites.bmc(n).lock_machine().processes();
     for (pid, _) in processes.iter().filter(|(_, name)| name.starts_with("tierce-agent")) {
         kill(*pid, signal).unwrap();
     }
 }
 
-fn reload_with(sites: &MultiNodeRig, n: usize, text: &str) -> String {
+pub(super) fn reload_with(sites: &MultiNodeRig, n: usize, text: &str) -> String {
     write_file(sites, n, text);
     run_tierce(sites, n, "config reload")
 }

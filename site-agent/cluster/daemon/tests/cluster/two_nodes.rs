@@ -3,7 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use tierce_api::control::{ControlOp, GetStatus};
+use tierce_api::control::ControlOp;
+use tierce_api::query::GetStatus;
 use tierce_cluster::commands::run_pacemaker_command;
 use tierce_cluster::control::query_fencing_history;
 use tierce_rig::sites::{ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig};
@@ -143,6 +144,7 @@ fn outdated_node_that_was_started_alone_yields_to_its_returning_peer() {
         .unwrap();
     let hold = ControlOp::Hold { name: "web".to_owned(), note: String::new() };
     wait_until(&sites, "the site has voted alone", || sites.call_agent(host, &hold)?.ok());
+    sleep(LAPSE_TIME); // The renewals tell both other members how far the journal has come.
     for n in [host, idle] {
         sites.bmc(n).power_off().unwrap();
     }

@@ -61,6 +61,12 @@ enum SyncError {
     Reload(#[from] ReloadError),
     #[error("{0}; the file that this node has refused is {path}", path = .1.display())]
     Refused(ReloadError, PathBuf),
+    #[error(
+        "{0}; to take that file over: mv {refused} {path}; systemctl restart tierce-agent",
+        refused = .1.display(),
+        path = .2.display()
+    )]
+    NeedsRestart(Box<ReloadError>, PathBuf, PathBuf),
     #[error("its file has {0} bytes, but the nodes share at most {MAX_SITE_FILE_BYTES}")]
     TooLarge(usize),
     #[error("its file has an edit that is not in force; there: {}", Tierce::ConfigReload)]
@@ -128,6 +134,29 @@ struct SiteFileTask {
     written_text: Option<String>,
     quorate_since: Option<Instant>,
     failed_step: Option<FailedStep>,
+    /// The agent has restarted by itself, so nobody has asked for the file that it found.
+    is_restart_involuntary: bool,
+}
+
+/// Holds the id of an agent that has lost its active role. The id survives its `exec`.
+fn involuntary_restart_marker(config: &Config) -> PathBuf {
+    config.control_socket().with_extension("restarting")
+}
+
+pub(super) fn mark_involuntary_restart(config: &Config) {
+    let _ = std::fs::write(involuntary_restart_marker(config), std::process::id().to_string());
+}
+
+fn take_involuntary_restart_marker(config: &Config) -> bool {
+    let path = involuntary_restart_marker(config);
+    let process_id = std::fs::read_to_string(&path);
+    let _ = std::fs::remove_file(path);
+    process_id.is_ok_and(|id| id == std::process::id().to_string())
+}
+
+async fn load_base(config: &Config) -> Option<Base> {
+    let path = config.data.join(BASE_FILE_NAME);
+    spawn_blocking(move || serde_json::from_slice(&std::fs::read(path).ok()?).ok()).await.ok()?
 }
 
 /// Starts the task. The agent must answer the returned requests, on standby and while it is active.
@@ -150,6 +179,7 @@ pub(super) fn spawn(
         written_text: None,
         quorate_since: None,
         failed_step: None,
+        is_restart_involuntary: take_involuntary_restart_marker(&config.get()),
     };
     tokio::spawn(task.run());
     receiver
@@ -162,7 +192,10 @@ pub(super) async fn catch_up(config: &SharedConfig, node_socket: &Path) {
         let status = fetch_status(node_socket).await?;
         let report = status.reports.get(config.get().node.as_ref()?);
         let has_refused = matches!(report, Some(Some(SiteFileReport::Refused(_))));
-        while !has_refused && config.get().site_file_digest() != status.version?.digest {
+        let is_behind = config.get().site_file_digest() != status.version?.digest
+            && load_base(&config.get()).await.map(|base| base.version) != status.version;
+        while is_behind && !has_refused && config.get().site_file_digest() != status.version?.digest
+        {
             sleep(SITE_FILE_POLL_INTERVAL / 10).await;
         }
         Some(())
@@ -176,11 +209,9 @@ async fn fetch_status(node_socket: &Path) -> Option<SiteFileStatus> {
 
 impl SiteFileTask {
     async fn run(mut self) {
-        let path = self.config.get().data.join(BASE_FILE_NAME);
-        let read = spawn_blocking(move || serde_json::from_slice(&std::fs::read(path).ok()?).ok());
-        match read.await {
-            Ok(Some(stored)) => self.base = stored,
-            _ => self.rebase(self.base.clone()).await,
+        match load_base(&self.config.get()).await {
+            Some(stored) => self.base = stored,
+            None => self.rebase(self.base.clone()).await,
         }
         loop {
             if let Some(status) = fetch_status(&self.node_socket).await {
@@ -213,7 +244,10 @@ impl SiteFileTask {
                     Ok(()) | Err(SyncError::Interrupted) => return,
                     Err(error) => error,
                 };
-                if let SyncError::Refused(..) | SyncError::Merge(MergeError::Invalid(_)) = error {
+                if let SyncError::Refused(..)
+                | SyncError::NeedsRestart(..)
+                | SyncError::Merge(MergeError::Invalid(_)) = error
+                {
                     self.refused = versions.site.map(|site| (site, versions.in_force));
                 }
                 let reason = error.to_string();
@@ -256,6 +290,11 @@ impl SiteFileTask {
             Step::Restore => self.base.clone(),
             Step::ShareEdit => {
                 let reloader = find_reloader(versions.in_force);
+                if let (None, Some(site), true) =
+                    (&reloader, versions.site, self.is_restart_involuntary)
+                {
+                    return self.apply_without_writing(site, text).await;
+                }
                 // A file that was found at the start may come from an old backup.
                 if let (None, Some(site)) = (&reloader, versions.site)
                     && config.local_site_nodes().len() > 1
@@ -325,6 +364,19 @@ impl SiteFileTask {
         verdict.await.map_err(|_| SyncError::Interrupted)
     }
 
+    /// Puts the site's file back in force, and leaves the operator's edit on disk.
+    async fn apply_without_writing(
+        &self,
+        version: SiteFileVersion,
+        own_text: String,
+    ) -> Result<(), SyncError> {
+        let (file, path) = (self.fetch_file(version).await?, self.path.clone());
+        let author = Base::from(&file).author;
+        let (_, config) =
+            spawn_blocking(move || merge_site_file(&file.text, &own_text, &path)).await??;
+        Ok(self.apply(config, author).await??)
+    }
+
     /// The reload comes first, because a restart would read the file unchecked.
     async fn install(
         &mut self,
@@ -343,7 +395,12 @@ impl SiteFileTask {
             && !is_in_force()
         {
             let kept = spawn_blocking(move || disk::keep_refused(&path, &text)).await??;
-            return Err(SyncError::Refused(reason, kept));
+            return Err(match reason {
+                ReloadError::UnsupportedChanges(_) => {
+                    SyncError::NeedsRestart(Box::new(reason), kept, self.path.clone())
+                }
+                _ => SyncError::Refused(reason, kept),
+            });
         }
         let needs_copy = self.written_text.as_ref() != Some(&own_text);
         let write = move || disk::replace(&path, &own_text, &text, needs_copy).map(|()| text);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_api::control::Reply;
 use tierce_link::Name;
-use tierce_link::pki::{AuthorityLocation, CertInfo, KeyList};
+use tierce_link::pki::{AuthorityLocation, KeyList};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::command::Command;
 use tokio::time::{sleep, timeout};
@@ -44,29 +44,23 @@ impl RequestContext<'_> {
         let its_location = AuthorityLocation { site: site.clone(), node: Some(node.to_owned()) };
         let has_authority =
             list.iter().any(|l| l.authority_location.as_ref() == Some(&its_location));
-        if !(was_in_cib || has_authority || has_key(Some(node))) {
+        if !(was_in_cib || has_authority || has_key(Some(node)) || has_key(None)) {
             return Err(unknown_node_error(node));
         }
-        // The node may have obtained a key under a second name.
-        let is_its_key = |key: &CertInfo| {
-            key.node
-                .as_deref()
-                .is_some_and(|n| n == node || !(nodes.is_empty() || is_configured(n)))
-        };
-        let retire = |list: &mut KeyList, _: &[Name]| {
-            list.retire_keys(&site, is_its_key);
-            list.record_node_removal(&site);
-        };
-        change_key_list(self.shared, &tenant, retire).await.map_err(|e| failed(&e))?;
         let mut messages = Vec::new();
+        // The authority goes first, or the node could certify a key and fetch the new secrets.
         if has_authority {
             messages.push(format!("{node} had the authority"));
             messages.push(self.replace_authority(None).await?);
-            // Until now, it could certify a key and fetch the new secrets with it.
-            change_key_list(self.shared, &tenant, retire).await.map_err(|e| failed(&e))?;
         }
+        // The node may have obtained a key under a second name.
+        let is_removed = |name: Option<&str>| {
+            name.is_some_and(|name| name == node || !(nodes.is_empty() || is_configured(name)))
+        };
+        let remove = |list: &mut KeyList, _: &[Name]| list.remove_nodes(&site, is_removed);
+        change_key_list(self.shared, &tenant, remove).await.map_err(|e| failed(&e))?;
         self.inform_nodes().await;
-        messages.push(if has_key(None) {
+        messages.push(if self.key_list().is_some_and(|list| list.is_shared_key_exposed(&site)) {
             format!("{node} has the key that the nodes share: type {} on each", Tierce::PkiRotate)
         } else {
             self.wait_for_new_secrets(node).await?;

@@ -82,7 +82,7 @@ impl DownReason {
                 remedy!("check the cable, or: {}", Tierce::NodesStandby(&node))
             }
             Self::Disabled { resource_id } => Remedy::from(Tierce::ClusterStart(&resource_id)),
-            Self::Unmanaged => remedy!("start it by hand, or end that: {}", Tierce::Cluster),
+            Self::Unmanaged => remedy!("start it by hand, or do what {} says", Tierce::Cluster),
             Self::Failed | Self::AwaitingRecovery => {
                 remedy!("repair it, then: {}", Tierce::ClusterCleanup(&resource))
             }

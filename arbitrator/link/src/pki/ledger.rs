@@ -127,7 +127,10 @@ impl CaLedger {
         let original_len =
             self.file.seek(SeekFrom::End(0)).map_err(io_error_at_path(&self.path))?;
         if original_len + lines.len() as u64 > MAX_PKI_FILE_BYTES {
-            let reason = "the ledger has reached its limit of 16 MiB".to_owned();
+            let reason = format!(
+                "it has reached 16 MiB; start afresh: {}",
+                tierce_remedy::Tierce::PkiNewAuthority
+            );
             return Err(PkiError::InvalidFile { path: self.path.clone(), reason });
         }
         let written = self.file.write_all(&lines).and_then(|()| self.file.sync_all());

@@ -79,8 +79,8 @@ pub(super) fn select_emulation_mode(
     };
     match name {
         _ if has("--help --help-all --version -? -$") => EmulationMode::OriginalProgram,
-        "pcs" => EmulationMode::Pcs,
-        "booth" => EmulationMode::Unsupported(remedy!(
+        "pcs" if args.first().is_none_or(|command| command != "booth") => EmulationMode::Pcs,
+        "pcs" | "booth" => EmulationMode::Unsupported(remedy!(
             "{}; for the members: {}",
             Tierce::Tickets,
             Tierce::Sites

@@ -128,7 +128,8 @@ pub(super) fn run(ctx: &CliContext, args: &SetupArgs) -> Result<Exit, Failure> {
     if setup.local == token.source {
         let text = token.encode();
         report.next = remedy!(
-            "on each other machine, except an arbitrator: {}",
+            "on each other machine, except an arbitrator (the token is a secret, so better type - \
+             in its place, and paste it): {}",
             Tierce::DataSetupJoin(&args.ticket, &text)
         );
         report.token = Some(text);

@@ -223,7 +223,12 @@ fn check_certificate_expiry(status: &StatusView) -> Check {
             Tierce::PkiRotateHelp,
         );
     };
+    if status.certificates.iter().any(|c| c.member == status.member && c.is_not_yet_valid) {
+        let remedy = remedy!("correct the clock here, or where the authority is");
+        return Check::weak("certificate", "it is not valid yet", remedy);
+    }
     match health::check_certificate_expiry(days) {
+        Some(finding) if days < 0.0 => Check::weak("certificate", "it has expired", finding.remedy),
         Some(finding) => Check::weak("certificate", format!("{days:.1} days left"), finding.remedy),
         None => Check::good("certificate", format!("{days:.0} days left")),
     }

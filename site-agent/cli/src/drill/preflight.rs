@@ -322,7 +322,10 @@ fn check_move_would_be_accepted(context: &PreflightContext) -> Vec<Check> {
     let known = known_start_duration(plan).is_some();
     let start = if known { "" } else { " without the start, which has not been timed there yet" };
     let text = format!("it would be accepted; outage {} ms{start}", plan.outage_ms);
-    Check::list_from_findings("plan", plan.refusal.clone(), text)
+    let mut checks = Check::list_from_findings("plan", plan.refusal.clone(), text);
+    let differences = plan.differences.iter().map(ToString::to_string);
+    checks.extend(differences.map(|text| Check::weak("differences", text, Tierce::ConfigDiff)));
+    checks
 }
 
 /// Requires `CANARY_ATTRIBUTE`, with which the operator asserts that no client needs the ticket.

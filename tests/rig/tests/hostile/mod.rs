@@ -166,6 +166,25 @@ fn removed_site_is_ignored_despite_valid_certificate() {
 }
 
 #[test]
+fn hostile_arbitrator_cannot_call_a_store_an_older_copy() {
+    let Some(fixture) = AttackFixture::new(ARBITRATOR) else { return };
+    let attacker = &fixture.attacker;
+    let counters = StoreProgress { open_count: 99, record_count: 1 << 20 };
+    let (incarnation, signature) = (attacker.hello.incarnation, Signature::default());
+    let evidence = SignedProgress { counters, incarnation, signature };
+    for site in [PARIS, ROME] {
+        let accused = attacker.last_hello_from(site).incarnation;
+        let reply = Some((accused, StoreVerdict::Outdated { evidence }));
+        let hello = Hello { reply, ..attacker.hello.clone() };
+        attacker.broadcast_as(attacker.member_id, &Message::Hello(hello));
+    }
+    let has_alarm = || fixture.holder_status().alarms.iter().any(|a| a.text.contains("falsely"));
+    poll_until(WAIT_TIMEOUT, || has_alarm().then_some(()))
+        .unwrap_or_else(|| panic!("{}", fixture.rig.log_tails()));
+    fixture.assert_service_undisturbed();
+}
+
+#[test]
 fn extreme_values_and_frame_flood_crash_no_daemon() {
     let Some(mut fixture) = AttackFixture::new(ROME) else { return };
     let (attacker_id, timing) = (fixture.attacker.member_id, Profile::Lan.timing());

@@ -140,7 +140,7 @@ pub(crate) struct ReplicaStamp {
     /// The CIB's `admin_epoch` and `epoch`.
     pub(crate) config_version: [u64; 2],
     /// The journal's `records_written` and `open_count`. An outdated node that runs alone opens the
-    /// journal and updates its status, but writes no record.
+    /// journal and updates its status, but takes no part in the ledger.
     pub(crate) journal_position: (u64, u64),
     /// The CIB's `num_updates`.
     pub(crate) status_version: u64,

@@ -273,6 +273,9 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
             "restart the agent with an empty store; then, at another member: {}",
             Tierce::SitesAdmit(&member_state.local_name)
         ),
+        (Participation::ConfirmingStore, _) if !member_state.connected_peers.is_empty() => {
+            remedy!("wait one lease time: {}", Tierce::StatusWatch)
+        }
         (_, Some(members)) if members.is_two_sites_without_arbitrator() => {
             remedy!(
                 "bring the other site back; for a ticket that neither site runs: {}",

@@ -224,7 +224,10 @@ fn add_ip_address_resource(
     let agent = [("class", "ocf"), ("provider", "heartbeat"), ("type", "IPaddr2")];
     let (ip, prefix) = (ip.to_string(), prefix.to_string());
     let parameters = [("ip", ip.as_str()), ("cidr_netmask", prefix.as_str())];
-    add_primitive(doc, group, &format!("{owner}-address"), &agent, parameters, "10s");
+    let id = format!("{owner}-address");
+    let address = add_primitive(doc, group, &id, &agent, parameters, "10s");
+    // A restart of the network removes the address. Such failures must not add up over the years.
+    add_nvpairs(doc, address, "meta_attributes", &id, [("failure-timeout", "60s")]);
 }
 
 fn add_start_timeout(doc: &mut Document, resource: NodeId, name: &str, timeout: &str) {

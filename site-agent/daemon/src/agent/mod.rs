@@ -267,6 +267,7 @@ async fn run_in_role(
         .map_err(StartError::io("cannot start a thread"))?;
     let activation = match backend.agent_role() {
         AgentRole::Elected(socket) => {
+            crate::runner::remove_stale_gates(&config);
             copies::node::start_copy_host(&active_config, socket)?;
             let shares_file = !config.local_site_nodes().is_empty();
             if shares_file {

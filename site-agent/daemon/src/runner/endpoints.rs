@@ -54,6 +54,21 @@ enum LazyHandle<T> {
     Unavailable(String),
 }
 
+/// Does for a node that stands by what a runner does at its start. A machine that has become a node
+/// would otherwise keep dropping the packets of its former addresses, which the CIB now manages.
+pub(crate) fn remove_stale_gates(config: &Config) {
+    let stale_addresses = config.service_addresses_removed_since_save();
+    if stale_addresses.is_empty() {
+        return;
+    }
+    let mut endpoints = Endpoints::new(config);
+    stale_addresses.into_iter().for_each(|address| endpoints.remove_from_gate(address));
+    // The next start must not remove a gate that a resource has installed since.
+    if let Err(error) = config.save_as_in_use_config() {
+        tracing::warn!(reason = %error, "cannot save the active configuration");
+    }
+}
+
 /// The kernel handles and router sessions that the endpoints of all tickets share.
 pub(crate) struct Endpoints {
     gate: LazyHandle<Gate>,

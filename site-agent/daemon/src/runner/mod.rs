@@ -55,6 +55,7 @@ mod site_monitor;
 mod stop_ticket;
 pub mod trial;
 
+pub(crate) use self::endpoints::remove_stale_gates;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};

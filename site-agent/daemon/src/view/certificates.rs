@@ -113,10 +113,10 @@ impl AgentSnapshot {
         Some(Finding::site_fault(
             format!("this node and the one at {address} do not trust each other's certificates"),
             remedy!(
-                "here: {}; then there: {} --replace; if that node had the authority, first: {}",
+                "if that node had the authority: {}; in any case, here: {}; there: {} --replace",
+                Tierce::PkiNewAuthority,
                 Tierce::Invite(&"NODE"),
-                Verb::Join,
-                Tierce::PkiNewAuthority
+                Verb::Join
             ),
         ))
     }

@@ -16,9 +16,9 @@ use crate::control::response::{RequestError, error_view, exit_code};
 use crate::keys::proposal::change_key_list;
 use crate::keys::removal::unfinished_removal;
 
-/// The ring changes its key in about ten seconds.
-const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(40);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The ring changes its key in a few seconds, or in about twenty while another node is off.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl RequestContext<'_> {
     pub(super) async fn retire_node(&self, node: &str, was_in_cib: bool) -> HandlerResult {
@@ -70,12 +70,13 @@ impl RequestContext<'_> {
     }
 
     async fn wait_for_new_secrets(&self, node: &str) -> Result<(), RequestError> {
-        let text = "replacing the ring's key and the site's signing key".to_owned();
-        let _ = self.progress.send(Reply::Progress { text }).await;
         let replaced = async {
             while let Some(list) = self.key_list()
                 && unfinished_removal(self.shared, &list).await.is_some()
             {
+                // The client gives up on a daemon that is silent.
+                let text = "replacing the ring's key and the site's signing key".to_owned();
+                let _ = self.progress.send(Reply::Progress { text }).await;
                 sleep(POLL_INTERVAL).await;
             }
         };

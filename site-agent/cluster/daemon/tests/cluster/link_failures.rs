@@ -70,8 +70,8 @@ fn add_second_network(sites: &MultiNodeRig) {
             file = file.replace(&first, &format!("{first}, \"10.78.0.{}:5411\"", other + 1));
         }
         std::fs::write(sites.machine_file_path(n, "agent.toml"), file).unwrap();
-        super::site_file::signal_agent(sites, n, Signal::SIGHUP);
     }
+    site_machine_indices(0).for_each(|n| super::site_file::signal_agent(sites, n, Signal::SIGHUP));
     for (pid, name) in site_machine_indices(0).flat_map(|n| sites.bmc(n).lock_machine().processes())
     {
         if name.starts_with("tierce-site") {

@@ -78,6 +78,8 @@ pub struct Node {
     /// The snapshot chunks that remain to be sent. Each is submitted when the previous one has been
     /// delivered.
     unsent_snapshot_chunks: VecDeque<Message>,
+    /// Members of this ring still lack this node's replica, so a quorum may lack what it holds.
+    is_snapshot_in_flight: bool,
     received_snapshot_bytes: Vec<u8>,
     /// Keyed by call id.
     running_operations: BTreeMap<u64, Box<Operation>>,
@@ -131,6 +133,7 @@ impl Node {
             undelivered_messages: BTreeMap::new(),
             joining_node_ids: Vec::new(),
             unsent_snapshot_chunks: VecDeque::new(),
+            is_snapshot_in_flight: false,
             received_snapshot_bytes: Vec::new(),
             running_operations: BTreeMap::new(),
             terms_by_granted_ticket: BTreeMap::new(),
@@ -392,9 +395,10 @@ impl Node {
                 self.handle_node_rejoined(clock, node);
             }
         }
-        self.resolve_unconfirmed_results(
-            self.ring_quorum_state().is_quorate && !self.replica.is_awaiting_snapshot(),
-        );
+        let is_quorate = self.ring_quorum_state().is_quorate;
+        if !(is_quorate && self.is_snapshot_in_flight) {
+            self.resolve_unconfirmed_results(is_quorate && !self.replica.is_awaiting_snapshot());
+        }
         self.submit_quorum_change_to_cib();
         self.request_replan(clock, "nodes have come or gone".to_owned());
         self.publish_announcement();
@@ -445,7 +449,9 @@ impl Node {
         self.joining_node_ids = joiners.iter().map(|(id, _, _)| id.0).collect();
         self.unsent_snapshot_chunks.clear();
         self.received_snapshot_bytes.clear();
-        if !up_to_date.iter().any(|(id, _, _)| *id == self.id) {
+        let is_up_to_date = up_to_date.iter().any(|(id, _, _)| *id == self.id);
+        self.is_snapshot_in_flight = is_up_to_date && !joiners.is_empty();
+        if !is_up_to_date {
             self.stop_local_agent("the site continued in another partition without this node");
             self.replica.start_awaiting_snapshot();
             self.pending_effects.push_back(Effect::CancelOperations);
@@ -485,7 +491,8 @@ impl Node {
 
     fn send_next_snapshot_chunk(&mut self) {
         if let Some(chunk) = self.unsent_snapshot_chunks.pop_front() {
-            self.submit_to_ring(&chunk, Guarantee::Agreed);
+            let is_last = self.unsent_snapshot_chunks.is_empty();
+            self.submit_to_ring(&chunk, if is_last { Guarantee::Safe } else { Guarantee::Agreed });
         }
     }
 

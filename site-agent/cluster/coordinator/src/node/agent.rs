@@ -193,9 +193,9 @@ impl Node {
     }
 
     /// Emits the result now if `is_safe`, which means that a change of rings cannot undo it.
-    /// Otherwise holds it back until a later view shows whether this node's replica has survived.
+    /// Otherwise holds it back until all members of a quorate ring have this node's replica.
     pub(super) fn emit_or_defer_result(&mut self, is_safe: bool, pending: UnconfirmedResult) {
-        if is_safe {
+        if is_safe && !self.is_snapshot_in_flight {
             self.emit_confirmed_result(pending);
         } else {
             self.unconfirmed_results.push(pending);

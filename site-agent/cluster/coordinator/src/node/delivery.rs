@@ -50,6 +50,10 @@ impl Node {
                         stamp,
                         received.local_tag.is_some(),
                     );
+                    let has_arrived = is_last && !delivery.is_transitional;
+                    if has_arrived && std::mem::take(&mut self.is_snapshot_in_flight) && is_safe {
+                        self.resolve_unconfirmed_results(true);
+                    }
                 }
                 return;
             }

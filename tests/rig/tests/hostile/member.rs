@@ -168,12 +168,14 @@ impl HostileMember {
     }
 
     pub(super) fn last_hello_from(&self, member: usize) -> Hello {
-        let received = self.received_messages.lock().unwrap();
-        let hello = received.iter().rev().find_map(|(from, message)| match message {
-            Message::Hello(hello) if *from == member_identity(member) => Some(hello.clone()),
-            _ => None,
-        });
-        hello.unwrap()
+        let find_hello = || {
+            let received = self.received_messages.lock().unwrap();
+            received.iter().rev().find_map(|(from, message)| match message {
+                Message::Hello(hello) if *from == member_identity(member) => Some(hello.clone()),
+                _ => None,
+            })
+        };
+        poll_until(WAIT_TIMEOUT, find_hello).expect("the hello comes")
     }
 
     /// Messages received before this call count too.

@@ -158,7 +158,7 @@ pub(super) fn create_invitation(
             let (dir, addresses) = (config.pki_dir(), config.authority_addresses());
             let invited = call_authority(|| request_node_invitation(&dir, name, ttl, &addresses));
             invited.map_err(|mut failure| {
-                failure.view.effect = "no invitation was made".to_owned();
+                "no invitation was made".clone_into(&mut failure.view.effect);
                 failure.view.safer_alternative = remedy!(
                     "check the agent that has the authority, which {} shows; if it is lost: {}",
                     Tierce::Status,

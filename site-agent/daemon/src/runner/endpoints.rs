@@ -62,7 +62,9 @@ pub(crate) fn remove_stale_gates(config: &Config) {
         return;
     }
     let mut endpoints = Endpoints::new(config);
-    stale_addresses.into_iter().for_each(|address| endpoints.remove_from_gate(address));
+    for address in stale_addresses {
+        endpoints.remove_from_gate(address);
+    }
     // The next start must not remove a gate that a resource has installed since.
     if let Err(error) = config.save_as_in_use_config() {
         tracing::warn!(reason = %error, "cannot save the active configuration");

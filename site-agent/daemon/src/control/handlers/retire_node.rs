@@ -71,9 +71,12 @@ impl RequestContext<'_> {
 
     async fn wait_for_new_secrets(&self, node: &str) -> Result<(), RequestError> {
         let replaced = async {
-            while let Some(list) = self.key_list()
-                && unfinished_removal(self.shared, &list).await.is_some()
-            {
+            loop {
+                if let Some(list) = self.key_list()
+                    && unfinished_removal(self.shared, &list).await.is_none()
+                {
+                    return;
+                }
                 // The client gives up on a daemon that is silent.
                 let text = "replacing the ring's key and the site's signing key".to_owned();
                 let _ = self.progress.send(Reply::Progress { text }).await;

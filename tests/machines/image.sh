@@ -11,7 +11,7 @@ PACKAGES=(
 	bzip2 pacemaker-cli-utils bird2 bind9 knot unbound frr       # the tour
 	postgresql patroni python3-etcd etcd-server mariadb-server mariadb-backup
 	samba ctdb smbclient tdb-tools ethtool iptables
-	slapd ldap-utils
+	slapd ldap-utils haproxy cron
 	ansible-core python3-apt dropbear-bin openssh-client
 )
 

@@ -118,6 +118,7 @@ fn every_installed_program_aborts_on_panic() {
         "site-agent/guard",
         "site-agent/data",
         "site-agent/fencing/kdump",
+        "site-agent/lending/run",
         "ras",
     ] {
         let path = repo_root().join(main).join("src/main.rs");

@@ -23,6 +23,7 @@ pub use self::operation::ControlOp;
 pub use crate::certificates::{AuthorityView, CertificateView};
 use crate::check::Check;
 pub use crate::copies::{CopyFacts, CopyView};
+use crate::credential::Credential;
 use crate::finding::Finding;
 use crate::headroom::{HeadroomView, LapseView, LinkMeasurement};
 use crate::safeguard::SafeguardView;
@@ -89,6 +90,7 @@ pub enum Reply {
     Links {
         links: Vec<LinkMeasurement>,
     },
+    Credential(Box<Credential>),
     Tenants {
         tenants: Vec<TenantView>,
     },
@@ -338,6 +340,20 @@ pub struct TicketView {
     /// The state of the ticket's Samba server, by site.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub samba: BTreeMap<String, SambaReport>,
+    /// The borrowers at the responding member. `None` unless it lends the ticket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub borrowers: Option<BorrowersView>,
+    /// The names of the borrowers' credentials, by site.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub credentials: BTreeMap<String, Vec<String>>,
+}
+
+/// The programs that borrow a ticket at one site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BorrowersView {
+    pub seats: u32,
+    pub running: u32,
+    pub waiting: u32,
 }
 
 /// A `[[ticket.probe]]` and its last result.

@@ -7,6 +7,7 @@ mod certificates;
 pub mod check;
 pub mod control;
 mod copies;
+pub mod credential;
 pub mod differences;
 pub mod headroom;
 pub mod health;

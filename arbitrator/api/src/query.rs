@@ -13,6 +13,7 @@ use crate::control::{
     AlertHookView, CommandSuccess, ControlOp, CopyFacts, DecisionView, ErrorView, MAX_LINE_BYTES,
     PlanView, Reply, Request, StatusView, TenantView, TicketView,
 };
+use crate::credential::Credential;
 use crate::headroom::LinkMeasurement;
 use crate::units::Span;
 
@@ -132,6 +133,9 @@ queries! {
     CommitCopy = CommitCopy { name: String, op: Box<DataOp> } -> BTreeMap<String, CopyFacts>,
         Reply::Copies { tickets } => tickets,
         commit_copy => |tickets| Reply::Copies { tickets };
+    IssueCredential = IssueCredential { name: String, credential: Option<String> } -> Credential,
+        Reply::Credential(credential) => *credential,
+        issue_credential => |credential| Reply::Credential(Box::new(credential));
     MeasureLinks = MeasureLinks { duration: Span } -> Vec<LinkMeasurement>,
         Reply::Links { links } => links,
         measure_links => |links| Reply::Links { links };

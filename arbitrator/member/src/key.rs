@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
+use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use tierce_ticket::signature::{PublicKey, Signature, SignatureScheme};
 
@@ -83,6 +84,14 @@ impl SigningKey {
     /// other tenants, because verification is expensive.
     pub(crate) fn take_verify_called_flag(&self) -> bool {
         self.was_verify_called.swap(false, Ordering::Relaxed)
+    }
+
+    /// Depends only on the store's first key, which is never discarded.
+    pub(crate) fn derive_secret(&self, purpose: &str) -> [u8; 32] {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.seed), purpose.as_bytes());
+        let mut secret = [0; 32];
+        secret.copy_from_slice(tag.as_ref());
+        secret
     }
 
     /// The seeds are the private keys, so they must be written nowhere but to the journal.

@@ -187,6 +187,12 @@ impl MemberHandle {
         Self { input_tx: input, _lease_runtime: lease_runtime, counters, signing_key }
     }
 
+    /// Returns a secret that lasts as long as the store, and is the same at all nodes of a site.
+    /// Secrets for different purposes say nothing about each other.
+    pub fn derive_secret(&self, purpose: &str) -> [u8; 32] {
+        self.signing_key.derive_secret(purpose)
+    }
+
     /// Waits for the command's outcome. No timeout is needed, because the protocol core has its
     /// own. The outcome is `Unknown` if the member stops after the command was queued.
     pub async fn execute_command(&self, command: Command) -> CommandOutcome {

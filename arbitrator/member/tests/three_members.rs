@@ -181,6 +181,7 @@ async fn create_web_ticket(running: &RunningMember) {
         min_move_interval: Duration::ZERO,
         required_attributes: [].into(),
         stop_budget: Profile::MetroFast.timing().stop_budget,
+        is_lent: false,
     };
     let outcome =
         running.member.execute_command(Command::SetTicket { name: web_ticket(), policy }).await;

@@ -371,6 +371,7 @@ impl SitePair {
             min_move_interval: Duration::ZERO,
             required_attributes: require.into_iter().collect(),
             stop_budget: lan_timing().stop_budget,
+            is_lent: false,
         };
         let command = TicketCommand::SetTicket { name: name.parse().unwrap(), policy };
         self.0[0].handle.execute_command(command).await

@@ -226,6 +226,7 @@ fn auto_failover_policy() -> TicketPolicy {
         min_move_interval: Duration::ZERO,
         required_attributes: BTreeMap::new(),
         stop_budget: TIMING_PROFILE.timing().stop_budget,
+        is_lent: false,
     }
 }
 

@@ -33,8 +33,13 @@ pub struct DelegationResponse {
     pub remaining: Duration,
 }
 
+/// Shortens `remaining` so that it ends in time on any clock that drifts by at most `rho_ppm`.
+pub fn delegated_time(remaining: Duration, rho_ppm: u32) -> Duration {
+    rules::r16_delegated_lease_time(remaining, rho_ppm)
+}
+
 /// One ticket's lease, measured on the clock of a node that is not the coordinator.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DelegatedLease {
     pending_request: Option<(u64, HolderTime)>,
     last_request_seq: u64,
@@ -65,7 +70,7 @@ impl DelegatedLease {
     ///
     /// An older term never replaces a newer one, and the deadline of a term never moves back.
     pub fn extend(&mut self, sent_at: HolderTime, term: Term, remaining: Duration, rho_ppm: u32) {
-        let deadline = sent_at + rules::r16_delegated_lease_time(remaining, rho_ppm);
+        let deadline = sent_at + delegated_time(remaining, rho_ppm);
         self.latest_grant = self.latest_grant.max(Some((term, deadline)));
     }
 

@@ -127,6 +127,9 @@ pub struct TicketPolicy {
     /// cluster's `Timing::stop_budget`.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub stop_budget: Duration,
+    /// The holder lends its lease to programs on other machines, which no proof of power-off
+    /// covers (L5).
+    pub is_lent: bool,
 }
 
 crate::keywords! {

@@ -79,6 +79,8 @@ struct FenceVoteTally {
     votes: BTreeMap<MemberId, FenceVote>,
     signed_votes: BTreeMap<MemberId, SignedStatement>,
     requested_at: Option<VoterTime>,
+    /// When the votes first made a majority.
+    completed_at: Option<VoterTime>,
 }
 
 /// Identifies the state that grants depend on, so that unchanged state is not evaluated again.
@@ -227,6 +229,7 @@ impl FailoverController {
     pub(crate) fn discard_evidence_from(&mut self, signer: MemberId) {
         for tally in self.fence_vote_tallies.values_mut() {
             tally.votes.remove(&signer);
+            tally.completed_at = None;
             tally.signed_votes.remove(&signer);
         }
         self.power_off_proofs.retain(|_, signed| signed.signer != signer);
@@ -321,7 +324,17 @@ impl FailoverController {
                 s.votes.insert(context.local_id, local_vote);
             }
             if rules::r8_has_enough_votes(context.voters, s.votes.keys()) {
-                ready.push((*target, s.votes.values().copied().collect()));
+                // A voter that lagged behind the ledger may have skipped its timer (L5).
+                let must_wait = s.votes.values().any(|vote| vote.basis != Proof::Lapsed)
+                    && matches!(target, FenceTarget::Session(session)
+                        if context.registry.may_have_borrowers(*session));
+                let completed_at = *s.completed_at.get_or_insert(context.now);
+                if must_wait && context.now < context.promises.end_of_promises_before(completed_at)
+                {
+                    s.requested_at = Some(context.now); // schedules the next tick
+                } else {
+                    ready.push((*target, s.votes.values().copied().collect()));
+                }
                 continue;
             }
             if s.requested_at.is_none_or(|t| context.now.since(t) >= retry_interval) {

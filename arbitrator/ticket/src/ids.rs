@@ -156,6 +156,18 @@ impl From<&MemberName> for CopyName {
 }
 
 name_type!(
+    /// The name of a borrower's credential, unique for one ticket at one site.
+    CredentialName,
+    "credential",
+    limits::MAX_CREDENTIAL_NAME_BYTES,
+    "A-Z, a-z, 0-9 and - _ .",
+    |s| {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+        (!s.bytes().all(is_allowed)).then_some("it has a character outside the allowed ones")
+    }
+);
+
+name_type!(
     /// A ticket's name, unique within its tenant. booth's names are all valid here.
     TicketName,
     "ticket",

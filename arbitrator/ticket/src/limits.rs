@@ -30,6 +30,9 @@ pub const MAX_ATTRIBUTE_NAME_BYTES: usize = 63;
 pub const MAX_ATTRIBUTE_VALUE_BYTES: usize = 255;
 /// The limit applies to each ticket and each site separately.
 pub const MAX_ATTRIBUTES: usize = 64;
+pub const MAX_CREDENTIAL_NAME_BYTES: usize = 63;
+/// The limit applies to each ticket at each site. Many borrowers may share a credential.
+pub const MAX_CREDENTIALS: usize = 64;
 pub const MAX_SITE_FINDINGS: usize = 8;
 /// The most names in one list of a site's report. A longer list is reported only as "too long", so
 /// other sites cannot compare it with theirs.

@@ -144,6 +144,11 @@ impl Promises {
         rules::r2_earliest_vote_time(quarantine, timer)
     }
 
+    /// When all promises that any voter has made before `time` have ended.
+    pub(crate) fn end_of_promises_before(&self, time: VoterTime) -> VoterTime {
+        time + self.max_promise
+    }
+
     /// False once this voter has fenced the session, even if the timer still runs.
     pub fn has_active_promise(&self, now: VoterTime, session: SessionId) -> bool {
         self.promise_deadlines.get(&session).is_some_and(|t| *t > now)
@@ -160,8 +165,8 @@ impl Promises {
     }
 
     /// Returns true if this voter may vote to fence `target` now. A fence device's proof skips the
-    /// timer of a session, but not that of a ticket. A ticket also needs its forced revoke in the
-    /// local registry, because until then this voter still extends the ticket's lease.
+    /// timer of a session without borrowers (L5), but not that of a ticket. A ticket also needs its
+    /// forced revoke in the local registry, because until then this voter still extends its lease.
     pub fn may_fence(
         &self,
         now: VoterTime,
@@ -172,7 +177,8 @@ impl Promises {
         match target {
             FenceTarget::Session(s) => {
                 let is_open = registry.session(s).is_some_and(|s| s.state == SessionState::Open);
-                is_open && (has_device_proof || self.earliest_fence_time(target) <= now)
+                let skips_timer = has_device_proof && !registry.may_have_borrowers(s);
+                is_open && (skips_timer || self.earliest_fence_time(target) <= now)
             }
             FenceTarget::Ticket(id, term) => {
                 let is_revoking =

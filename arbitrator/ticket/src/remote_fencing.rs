@@ -267,7 +267,9 @@ fn find_power_off_target(
             .any(|t| t.policy.mode == FailoverMode::Auto && t.hold.is_none())
     };
     if policy == PowerOffPolicy::Early {
-        sessions.extend(open.filter(|session| has_movable_ticket(*session)));
+        // With borrowers, a proof would shorten no wait (L5).
+        sessions
+            .extend(open.filter(|s| has_movable_ticket(*s) && !registry.may_have_borrowers(*s)));
     }
     let newest = open.or_else(|| sessions.last().copied())?;
     (!sessions.is_empty())

@@ -14,7 +14,7 @@ use crate::endpoints::EndpointReport;
 use crate::entry::Note;
 use crate::finding::{Cause, Finding};
 use crate::headroom::Lapse;
-use crate::ids::{MemberName, Term, TicketName};
+use crate::ids::{CredentialName, MemberName, Term, TicketName};
 use crate::limits::{
     MAX_INPUT_DURATION, MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SAMBA_DIGESTS, MAX_SITE_FINDINGS,
     MAX_TICKET_NAME_BYTES,
@@ -107,7 +107,13 @@ pub struct TicketRecord {
     pub last_lapse: Option<Lapse>,
     /// `None` as long as no site has reported an endpoint for the ticket.
     pub endpoints: Option<EndpointReport>,
+    /// The credentials with which programs may borrow the ticket at this site (L8).
+    pub credentials: BTreeMap<CredentialName, TokenDigest>,
 }
+
+/// Identifies a credential's secret. Only the site that has issued it can compute the digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TokenDigest(pub [u8; 32]);
 
 /// Sets one field of a [`TicketRecord`]. The fields have different writers, so no update replaces
 /// the whole record.
@@ -119,10 +125,15 @@ pub enum TicketUpdate {
     Diverged(bool),
     Evacuated(bool),
     DrilledAt(u64),
-    Moved { to: MemberName, took_ms: u64 },
+    Moved {
+        to: MemberName,
+        took_ms: u64,
+    },
     Lapse(Lapse),
     Endpoints(EndpointReport),
     ProbeFailure(Option<Fault>),
+    /// Adds a credential. `None` revokes it.
+    Credential(CredentialName, Option<TokenDigest>),
 }
 
 /// The result of starting the resources under one grant.
@@ -302,6 +313,7 @@ impl TicketUpdate {
             | Self::Diverged(_)
             | Self::Evacuated(_)
             | Self::DrilledAt(_)
+            | Self::Credential(..)
             | Self::Moved { .. } => true,
         }
     }

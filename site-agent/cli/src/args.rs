@@ -43,12 +43,14 @@ pub(crate) enum Command {
     Alerts(alerts::AlertsArgs),
     /// Sets up the first machine of a cluster, and prints invitations for the others.
     Init(setup::InitArgs),
-    /// Creates an invitation for a site, an arbitrator or a node.
+    /// Creates an invitation for a site, an arbitrator or a node, or a borrower's credential.
     Invite(setup::InviteArgs),
     /// Sets up this machine from an invitation, and starts its daemon.
     Join(setup::JoinArgs),
     /// Lists the tickets, and grants, moves or revokes them.
     Tickets(tickets::TicketsArgs),
+    /// Runs a command while this site holds a ticket.
+    Run(tierce_run::RunArgs),
     /// Sets a database up, and pauses, restarts or upgrades its copies.
     #[command(subcommand)]
     Data(data::DataCommand),

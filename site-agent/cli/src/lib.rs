@@ -26,12 +26,13 @@
 //! | `sbd` | the shared disks over which nodes fence each other |
 //! | `config`, `import`, `advise` | agent.toml, and the files of booth and corosync |
 //! | `cib`, `plan`, `simulate` | CIBs, and what the scheduler would do with them |
+//! | `credential` | the credentials of programs that borrow a ticket |
 //! | `pki` | the authority and certificates |
 //! | `dns`, `route` | names and routes that follow tickets |
 //! | `trace`, `report` | past events |
 //! | `drill` | rehearsals of a failover |
 //! | `dashboard`, `top`, `web` | one model of the cluster, drawn in a terminal or as a page |
-//! | `programs` | the daemons and `tierce-lab`, which are programs of their own |
+//! | `programs` | the daemons, `tierce-run` and `tierce-lab`, which are programs of their own |
 //! | `shell` | completions, manual pages and docs/commands.md |
 //! | `confirm` | confirmation prompts before a change |
 //! | `limits` | timeouts and size limits |
@@ -53,6 +54,7 @@ mod cluster;
 mod compat;
 mod config;
 mod confirm;
+mod credential;
 mod dashboard;
 mod data;
 mod dns;
@@ -155,6 +157,7 @@ fn dispatch(ctx: &CliContext, command: Command, args: &[OsString]) -> Result<Exi
         Command::Invite(args) => setup::invite(ctx, &args),
         Command::Join(args) => setup::join(ctx, &args),
         Command::Tickets(args) => tickets::run(ctx, args),
+        Command::Run(args) => Err(programs::exec(programs::RUN_PROGRAM, &args.into_command_line())),
         Command::Data(command) => data::run(ctx, command),
         Command::Sites(args) => sites::run(ctx, args),
         Command::Nodes(args) => nodes::run(ctx, &args),

@@ -92,7 +92,7 @@ enum PkiCommand {
     ///
     /// Without an option, it replaces the key of this machine. Certificates are renewed without it.
     Rotate(RotateArgs),
-    /// Revokes one certificate, or all certificates of a member.
+    /// Revokes one certificate, all certificates of a member, or a borrower's credential.
     #[command(group(ArgGroup::new("what").required(true).args(["serial", "name"])))]
     Revoke {
         /// The authority's folder [default: the authority in agent.toml].
@@ -101,9 +101,12 @@ enum PkiCommand {
         /// Revoke the certificate with this serial number.
         #[arg(long, value_name = "HEX")]
         serial: Option<String>,
-        /// Revoke all certificates of this member.
+        /// Revoke all certificates of this member. With --ticket, the credential of this name.
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
+        /// Revoke a credential that this site has issued for this ticket.
+        #[arg(long, value_name = "TICKET", requires = "name", conflicts_with_all = ["ca", "serial"])]
+        ticket: Option<String>,
     },
 }
 
@@ -137,10 +140,10 @@ impl PkiArgs {
                     None => "pki rotate".to_owned(),
                 }
             }
-            PkiCommand::Revoke { serial, name, .. } => {
+            PkiCommand::Revoke { serial, name, ticket: None, .. } => {
                 format!("pki revoke {}", name.as_ref().or(serial.as_ref())?)
             }
-            PkiCommand::NewAuthority => return None,
+            PkiCommand::NewAuthority | PkiCommand::Revoke { .. } => return None,
         })
     }
 }
@@ -170,7 +173,10 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
             )
         }
         (Some(PkiCommand::Rotate(args)), None, None) => rotate_certificate(ctx, &args),
-        (Some(PkiCommand::Revoke { ca, serial, name: member }), None, None) => {
+        (Some(PkiCommand::Revoke { ticket: Some(ticket), name: Some(name), .. }), None, None) => {
+            crate::credential::revoke(ctx, ticket, name)
+        }
+        (Some(PkiCommand::Revoke { ca, serial, name: member, .. }), None, None) => {
             let ca = match ca {
                 Some(ca) => ca,
                 None => load_local_config(" revoke")?

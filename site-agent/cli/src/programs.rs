@@ -18,6 +18,7 @@ use crate::codes;
 use crate::failure::Failure;
 
 pub(crate) const LAB_PROGRAM: &str = "tierce-lab";
+pub(crate) const RUN_PROGRAM: &str = "tierce-run";
 
 /// Replaces this process with a program. Returns only if that fails.
 pub(crate) fn exec(name: &str, args: &[OsString]) -> Failure {

@@ -47,7 +47,8 @@ pub(crate) fn generate_man_pages(
         }
         Some(dir) => {
             std::fs::create_dir_all(dir).map_err(failed)?;
-            let [agent, arbitrator, lab] = other_program_cli_definitions();
+            // The page of `tierce run` has the name of that program too.
+            let [agent, arbitrator, lab, _] = other_program_cli_definitions();
             for (program, section) in [(command, "1"), (lab, "1"), (agent, "8"), (arbitrator, "8")]
             {
                 write_man_pages(program, section, dir).map_err(failed)?;
@@ -59,11 +60,16 @@ pub(crate) fn generate_man_pages(
 }
 
 /// The clap definitions of the agent, the arbitrator and the lab, in that order.
-pub(crate) fn other_program_cli_definitions() -> [Command; 3] {
+pub(crate) fn other_program_cli_definitions() -> [Command; 4] {
     let about = "Runs a network of real routers, name servers and sites on this machine";
     let lab = LabCommand::augment_subcommands(Command::new("lab")).about(about);
     let lab = Command::new("tierce-lab").about(about).subcommand(lab);
-    [tierce_agent::Cli::command(), tierce_arbitrator::Cli::command(), lab]
+    [
+        tierce_agent::Cli::command(),
+        tierce_arbitrator::Cli::command(),
+        lab,
+        tierce_run::Cli::command(),
+    ]
 }
 
 /// Recurses into all subcommands that are not hidden.

@@ -531,6 +531,13 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
         let ended = format_rfc3339_with_age(&lapse.ended_at, now);
         write_field("last lapse", &format!("{duration} at {site}, cause {cause}, until {ended}"));
     }
+    if let Some(b) = t.borrowers {
+        let text = format!("{} running, {} waiting, {} seats here", b.running, b.waiting, b.seats);
+        write_field("borrowers", &text);
+    }
+    for (site, names) in &t.credentials {
+        write_field("credentials", &format!("{} at {site}", names.join(", ")));
+    }
     write_field("protection", &t.protection.join(", "));
     write_field("warning", &t.warning.as_ref().map(ToString::to_string).unwrap_or_default());
     let policy = &t.policy;

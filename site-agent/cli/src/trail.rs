@@ -15,7 +15,7 @@ use crate::local::default_config_path;
 /// it. It must have no secret, because all members get it.
 pub(crate) fn local_action(command: &Command) -> Option<String> {
     match command {
-        Command::Invite(args) => Some(format!("invite {}", args.name)),
+        Command::Invite(args) => args.local_action(),
         Command::Pki(args) => args.local_action(),
         _ => None,
     }

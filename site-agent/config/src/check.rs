@@ -83,6 +83,7 @@ pub fn check_config(config: &Config) -> Vec<Diagnostic> {
     checker.check_node_timing(config);
     checker.check_short_lease(config);
     checker.check_socket_addresses(config);
+    checker.check_api_address(config);
     checker.check_guard_last_resort(config);
     checker.check_sbd(config);
     checker.check_crash_dump(config);

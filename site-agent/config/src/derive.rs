@@ -56,6 +56,7 @@ impl TicketConfig {
                 .filter_map(attribute)
                 .collect::<BTreeMap<_, _>>(),
             stop_budget: self.stop_budget.map_or(timing.stop_budget, Duration::from),
+            is_lent: self.lend.is_some(),
         }
     }
 }
@@ -193,7 +194,7 @@ impl CanonicalHasher {
         for (name, value) in &policy.required_attributes {
             self.write_str(name.as_str()).write_str(value);
         }
-        self.write_u64(policy.stop_budget.as_nanos() as u64);
+        self.write_u64(policy.stop_budget.as_nanos() as u64).write_u64(policy.is_lent.into());
     }
 
     fn finish(self) -> [u8; 16] {

@@ -23,6 +23,7 @@ mod error_context;
 mod explain;
 mod fences;
 mod invitee;
+mod lend;
 pub mod limits;
 mod listen;
 mod node_timing;
@@ -65,9 +66,9 @@ pub use tierce_guard_client::GuardMode;
 use tierce_sys::fs::AtomicWrite;
 pub use types::{
     AddressConfig, AlertConfig, BgpConfig, BgpPeerConfig, ClusterConfig, Config, DataConfig,
-    DnsConfig, FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, NodeConfig,
-    OspfConfig, ProbeConfig, ResourceConfig, Route53Config, RouteConfig, RouterConfig, SbdConfig,
-    SiteKind, TicketConfig, TimingConfig,
+    DnsConfig, FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, LendConfig, MemberConfig,
+    NodeConfig, OspfConfig, ProbeConfig, ResourceConfig, Route53Config, RouteConfig, RouterConfig,
+    SbdConfig, SiteKind, TicketConfig, TimingConfig,
 };
 pub use values::{AlertKind, GateMode, LossLimit, Manager, ProbingSites, RoutingDaemon};
 

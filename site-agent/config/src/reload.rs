@@ -40,6 +40,8 @@ impl Config {
         require_unchanged(self.control_socket() == new.control_socket(), "control", restart);
         require_unchanged(self.status_group == new.status_group, "status-group", restart);
         require_unchanged(self.metrics_address == new.metrics_address, "metrics", restart);
+        let keeps_api = self.api_address.is_none() || self.api_address == new.api_address;
+        require_unchanged(keeps_api, "api", restart);
         require_unchanged(self.recorder_dir == new.recorder_dir, "recorder", restart);
         require_unchanged(self.ocf_root == new.ocf_root, "ocf-root", restart);
         require_unchanged(self.guard == new.guard, "guard", restart);

@@ -17,7 +17,7 @@ fn format_span(duration: Duration) -> String {
 }
 
 /// Returns the keys of `[[ticket]]` that the ledger stores, with their values as text.
-pub fn policy_settings(policy: &TicketPolicy) -> [(&'static str, String); 7] {
+pub fn policy_settings(policy: &TicketPolicy) -> [(&'static str, String); 8] {
     let required = policy.required_attributes.iter().map(|(name, value)| format!("{name}={value}"));
     [
         ("mode", policy.mode.to_string()),
@@ -27,6 +27,7 @@ pub fn policy_settings(policy: &TicketPolicy) -> [(&'static str, String); 7] {
         ("one-move-per", format_span(policy.min_move_interval)),
         ("require", format_list(required)),
         ("stop-budget", format_span(policy.stop_budget)),
+        ("lend", if policy.is_lent { "present" } else { "absent" }.to_owned()),
     ]
 }
 

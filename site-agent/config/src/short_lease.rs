@@ -50,6 +50,9 @@ impl ConfigChecker {
             if ticket.data.is_some() {
                 refuse(&location, "the demotion of a database takes longer", "");
             }
+            if ticket.lend.is_some() {
+                refuse(&location, "a borrower needs longer", "");
+            }
             if ticket.root == Some(true) {
                 refuse(&location, "only a reset releases a root file system", "");
             }

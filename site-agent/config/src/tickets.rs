@@ -84,6 +84,7 @@ impl ConfigChecker {
             self.check_ticket_policy(config, ticket, &location);
             self.check_resources(ticket, &location, &mut resources);
             self.check_probes(ticket, &location);
+            self.check_lending(config, ticket, &location);
             self.warn_of_resources_outliving_lease(config, ticket, &location);
             if self.is_multi_node {
                 self.check_multi_node_ticket(config, ticket, &location);
@@ -249,6 +250,7 @@ impl ConfigChecker {
             }
         }
         if ticket.resources.is_empty()
+            && ticket.lend.is_none()
             && !ticket.has_endpoint()
             && !ticket.is_root_fs_ticket()
             && !self.is_multi_node

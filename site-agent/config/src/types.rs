@@ -60,6 +60,10 @@ pub struct Config {
     /// The loopback address on which the agent serves metrics and health checks. Default: none.
     #[serde(rename = "metrics")]
     pub metrics_address: Option<SocketAddr>,
+    /// The TCP address of the HTTP API for load balancers and borrowers, such as "0.0.0.0:9935".
+    /// See [http-api.md](http-api.md). Default: none.
+    #[serde(rename = "api")]
+    pub api_address: Option<SocketAddr>,
     /// The lease times: "dedicated", "metro-fast", "lan", "wan" or "cautious".
     pub profile: Option<Profile>,
     /// How long this site's disk may stall before its automatic tickets move to a fit site.
@@ -272,6 +276,8 @@ pub struct TicketConfig {
     /// The resources, in the order in which they start.
     #[serde(default, rename = "resource")]
     pub resources: Vec<ResourceConfig>,
+    /// Lets programs under `tierce run` borrow the ticket. They start after the resources.
+    pub lend: Option<LendConfig>,
     /// The requests with which the sites test the service, as a client would.
     #[serde(default, rename = "probe", skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<ProbeConfig>,
@@ -291,6 +297,21 @@ pub struct TicketConfig {
     /// The routes that routing daemons announce.
     #[serde(default, rename = "router", deserialize_with = "one_or_many::deserialize")]
     pub routers: Vec<RouterConfig>,
+}
+
+/// How a ticket is lent to programs that Tierce does not start: [run.md](run.md).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct LendConfig {
+    /// How many borrowers may run at once at this site. Default: 1.
+    pub seats: Option<u32>,
+    /// True for cron jobs: the site is ready and healthy without a borrower. Default: false.
+    pub on_demand: Option<bool>,
+    /// How long the holder may be without a running borrower before its start counts as failed.
+    /// Default: 1m.
+    pub start_timeout: Option<Span>,
+    /// How long a borrower has from SIGTERM to SIGKILL in a planned move. Default: 30s.
+    pub stop_timeout: Option<Span>,
 }
 
 /// A request that tests the service as a client would: [probes.md](probes.md).

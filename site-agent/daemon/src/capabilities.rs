@@ -26,6 +26,7 @@ pub(crate) fn build_site_report(
         let has_data = ticket.data.is_some() && !is_clustered;
         in_cluster
             || has_data
+            || ticket.lend.is_some()
             || ticket.is_root_fs_ticket()
             || !ticket.resources.is_empty()
             || ticket.has_endpoint()

@@ -462,6 +462,7 @@ pub(crate) fn describe_event(
             (ticket_name(ticket), describe_data_event(detail)?)
         }
         RegistryEvent::AttributeSet { .. }
+        | RegistryEvent::CredentialsChanged { .. }
         | RegistryEvent::RecordUpdated { .. }
         | RegistryEvent::KeyListChanged
         | RegistryEvent::StartCleared { .. }

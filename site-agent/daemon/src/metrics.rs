@@ -304,6 +304,11 @@ fn add_ticket_metrics(
         }
     }
     let Some(status) = snapshot.local.runner.tickets.get(name) else { return };
+    if let Some(borrowers) = status.borrowers {
+        for (state, count) in [("running", borrowers.running), ("waiting", borrowers.waiting)] {
+            page.add_sample(&agent_metrics::BORROWERS, &[name, state], count.into());
+        }
+    }
     for resource in &status.resources {
         page.add_bool_sample(
             &agent_metrics::RESOURCE_RUNNING,

@@ -164,6 +164,8 @@ pub(crate) struct AgentContext {
     config: SharedConfig,
     pub(crate) config_path: PathBuf,
     pub(crate) member_name: MemberName,
+    /// Set when the API first sees a session of this agent. Older grants are inherited.
+    pub(crate) first_session: Arc<std::sync::OnceLock<SessionId>>,
     pub(crate) host: Host,
     pub(crate) member: MemberHandle,
     pub(crate) runner: RunnerHandle,
@@ -193,6 +195,7 @@ impl AgentContext {
             config,
             config_path,
             member_name: name,
+            first_session: Arc::default(),
             host,
             member,
             runner,

@@ -19,8 +19,9 @@
 //! downgrades. Without it, an upgrade installs a copy of this build.
 //!
 //! `--pairs` injects two consecutive faults and also checks the outage (`pairs`). `--sites` tests
-//! sites with several nodes (`sites`).
+//! sites with several nodes (`sites`). `--borrowers` tests `tierce run` (`borrowers`).
 
+mod borrowers;
 mod fault;
 mod pairs;
 mod redis_client;
@@ -93,6 +94,12 @@ struct Cli {
     /// Uses two nodes per site, and adds cuts between them. No round may switch both off.
     #[arg(long, requires = "sites", conflicts_with_all = ["database", "pacemaker"])]
     two_nodes: bool,
+    /// Injects this many faults into programs under `tierce run`, and ignores --minutes.
+    #[arg(long, value_name = "ROUNDS", conflicts_with_all = ["pairs", "canary", "only", "json"])]
+    borrowers: Option<u32>,
+    /// Uses `etcdctl lock` instead, for comparison. Its overlaps do not fail the run.
+    #[arg(long, requires = "borrowers", conflicts_with = "sites")]
+    etcd: bool,
     /// Disables the guards. The run is expected to fail with an overlap.
     #[arg(long)]
     no_guards: bool,
@@ -122,6 +129,9 @@ fn run_selected_mode(cli: &Cli) -> anyhow::Result<bool> {
     install_signal_cleanup()?;
     let seed = cli.seed.unwrap_or_else(Random::fresh_seed);
     println!("again with: --seed {seed}");
+    if let Some(rounds) = cli.borrowers {
+        return Ok(borrowers::run(rounds, seed, cli.sites, cli.etcd)? || cli.etcd);
+    }
     if cli.sites {
         let manager = if cli.pacemaker { ClusterStack::Pacemaker } else { ClusterStack::Tierce };
         return sites::run(

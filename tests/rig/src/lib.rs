@@ -40,6 +40,7 @@ mod freezer;
 pub mod guest;
 pub mod keepalived;
 pub mod lab;
+pub mod lending;
 pub mod limits;
 mod machine;
 mod multicall;

@@ -7,6 +7,7 @@ mod guest;
 mod headroom;
 mod hostile;
 mod lab;
+mod lending;
 mod links;
 mod rig;
 mod samba;

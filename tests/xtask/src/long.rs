@@ -168,6 +168,23 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job_requiring_root("rig-faults", "injects random faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --fired 5 --seed")
     }),
+    long_job_requiring_root(
+        "rig-borrowers",
+        "injects 500 faults into programs that borrow",
+        |cx| run_with_seed(cx, "tierce-nemesis --borrowers 500 --seed"),
+    ),
+    long_job_requiring_root("rig-borrowers-nodes", "does so with nodes, and with etcd", |cx| {
+        run_with_seed(cx, "tierce-nemesis --borrowers 100 --sites --seed")?;
+        run_with_seed(cx, "tierce-nemesis --borrowers 30 --etcd --seed")
+    }),
+    long_rust_test_job("api", "tests the API with 1,000 borrowers, and with schemathesis", |cx| {
+        let venv = cx.target_path("peers/schemathesis");
+        cx.run(parse_command("python3 -m venv").arg(&venv))?;
+        cx.run(Command::new(venv.join("bin/pip")).args(["install", "-q", "schemathesis~=4.0"]))?;
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+        tests.env("TIERCE_SCHEMATHESIS", venv.join("bin/schemathesis"));
+        nextest::run_and_record_results(cx, tests.args(["-E", "test(/^lending::/)"]), &[])
+    }),
     long_job_requiring_root("rig-pairs", "injects all pairs of faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --pairs --seed")
     }),

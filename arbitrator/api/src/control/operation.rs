@@ -135,6 +135,17 @@ pub enum ControlOp {
         name: String,
         value: Option<String>,
     },
+    /// Returns a new `Credential` for borrowers of the ticket at this site. `None` chooses a name.
+    #[non_exhaustive]
+    IssueCredential {
+        name: String,
+        credential: Option<String>,
+    },
+    /// The credential's borrowers at this site get no further renewal.
+    RevokeCredential {
+        name: String,
+        credential: String,
+    },
     /// Records a passed drill that began at `site`. `at` counts seconds since 1970.
     RecordDrill {
         name: String,

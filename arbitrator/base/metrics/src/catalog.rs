@@ -60,6 +60,8 @@ pub mod agent {
         LEASE_REMAINING = Gauge "tierce_ticket_lease_remaining_seconds"
             ["tenant", "site", "ticket"]
             "Time left until the deadline of a ticket that this site holds";
+        BORROWERS = Gauge "tierce_borrowers" ["tenant", "site", "ticket", "state"]
+            "Borrowers of a lent ticket at this site that are running or waiting";
         COPY_STATE = Gauge "tierce_copy_state" ["tenant", "site", "ticket", "copy", "state"]
             "1 for the state of a site's copy of the ticket's data";
         COPY_HEALTH = Gauge "tierce_copy_health" ["tenant", "site", "ticket", "copy", "health"]

@@ -106,6 +106,7 @@ impl FailoverFixture {
             min_move_interval,
             required_attributes: BTreeMap::new(),
             stop_budget: Duration::from_millis(100),
+            is_lent: false,
         };
         let name = |n| format!("t{n}").parse().unwrap();
         let set = |n| Op::SetTicket { name: name(n), policy: policy.clone() };

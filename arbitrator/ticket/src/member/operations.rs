@@ -216,6 +216,16 @@ impl Member {
             let remedy = remedy!("stop it first: {}", Tierce::TicketsRevoke(&name));
             return Err(build_refusal(RefusalCode::Unsafe, reason, remedy));
         }
+        if policy.is_lent && policy.on_loss == LossPolicy::Freeze {
+            let reason = "borrowers end with the lease, so loss policy freeze cannot apply";
+            return invalid(reason.to_owned(), remedy!("choose the loss policy stop"));
+        }
+        let is_on_loan = |ticket: &Ticket| ticket.policy.is_lent && ticket.holder().is_some();
+        if !policy.is_lent && self.require_ticket(&name).is_ok_and(is_on_loan) {
+            let reason = format!("{name} may have borrowers, so `lend` cannot be removed");
+            let remedy = remedy!("stop it first: {}", Tierce::TicketsRevoke(&name));
+            return Err(build_refusal(RefusalCode::Unsafe, reason, remedy));
+        }
         for site in &policy.preferred_sites {
             self.require_site(site)?;
         }

@@ -48,6 +48,7 @@ fn default_policy() -> TicketPolicy {
         min_move_interval: Duration::ZERO,
         required_attributes: BTreeMap::new(),
         stop_budget: Duration::from_millis(100),
+        is_lent: false,
     }
 }
 

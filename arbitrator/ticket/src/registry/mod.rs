@@ -133,6 +133,10 @@ impl Registry {
     pub fn tickets_held_by(&self, session: SessionId) -> impl Iterator<Item = &Ticket> {
         self.tickets().filter(move |t| t.holder().is_some_and(|grant| grant.session == session))
     }
+    /// If true, only the end of its lease proves that nothing runs under `session` (L5).
+    pub fn may_have_borrowers(&self, session: SessionId) -> bool {
+        self.tickets_held_by(session).any(|ticket| ticket.policy.is_lent)
+    }
     /// Tickets of `session` that are being revoked by force, with their terms.
     pub fn grants_in_forced_revoke(&self, session: SessionId) -> Vec<(TicketId, Term)> {
         let revoked_grant = |t: &Ticket| match &t.ownership {

@@ -4,7 +4,7 @@ use super::{Registry, RegistryEvent, SkipReason, Ticket};
 use crate::endpoints::EndpointReport;
 use crate::entry::ResolvedAttributeScope;
 use crate::ids::{LogIndex, MemberName, TicketId};
-use crate::limits::{MAX_EVACUATION_LOCKS, MAX_TRAIL_ENTRIES, MAX_VOTERS};
+use crate::limits::{MAX_CREDENTIALS, MAX_EVACUATION_LOCKS, MAX_TRAIL_ENTRIES, MAX_VOTERS};
 use crate::report::{Fault, SiteReport, SiteUpdate, StartReport, TicketRecord, TicketUpdate};
 use crate::trail::{ChangeRecord, TrailEntry};
 
@@ -98,6 +98,16 @@ impl Registry {
             TicketUpdate::Evacuated(evacuated) => record.evacuated = evacuated,
             TicketUpdate::Lapse(lapse) => record.last_lapse = Some(lapse),
             TicketUpdate::DrilledAt(seconds) => record.drilled_at = Some(seconds),
+            TicketUpdate::Credential(name, None) => _ = record.credentials.remove(&name),
+            TicketUpdate::Credential(name, Some(digest)) => {
+                if record.credentials.get(&name).is_some_and(|known| *known != digest) {
+                    return Err(SkipReason::CredentialExists(name));
+                }
+                if record.credentials.len() >= MAX_CREDENTIALS {
+                    return Err(SkipReason::TooManyCredentials);
+                }
+                record.credentials.insert(name, digest);
+            }
             TicketUpdate::Moved { to, took_ms } => _ = record.move_durations_ms.insert(to, took_ms),
         }
         // Entries for sites that no longer vote are dropped only when the map is full, because such
@@ -113,6 +123,7 @@ impl Registry {
         }
         Ok(match update {
             TicketUpdate::Start(None) => RegistryEvent::StartCleared { ticket, site: site.clone() },
+            TicketUpdate::Credential(..) => RegistryEvent::CredentialsChanged { ticket },
             // A site repeats a report whose outcome it does not know.
             TicketUpdate::Lapse(lapse) if previous_lapse != Some(*lapse) => {
                 RegistryEvent::Lapsed { ticket, site: site.clone(), lapse: *lapse }

@@ -73,6 +73,10 @@ pub enum SkipReason {
     TooManyAttributes,
     #[error("too many evacuations have begun at this site")]
     TooManyEvacuations,
+    #[error("the limit of {} credentials has been reached", limits::MAX_CREDENTIALS)]
+    TooManyCredentials,
+    #[error("a credential with the name {0} exists")]
+    CredentialExists(crate::ids::CredentialName),
     #[error("the value is too long")]
     ValueTooLong,
 

@@ -310,6 +310,10 @@ pub enum RegistryEvent {
         scope: ResolvedAttributeScope,
         name: AttributeName,
     },
+    /// A site has issued or revoked a borrower's credential.
+    CredentialsChanged {
+        ticket: TicketId,
+    },
     RecordUpdated {
         scope: ResolvedAttributeScope,
     },
@@ -396,6 +400,7 @@ impl TouchedTickets {
             | RegistryEvent::HoldChanged { ticket, .. }
             | RegistryEvent::Proposed { ticket, .. }
             | RegistryEvent::StartCleared { ticket, .. }
+            | RegistryEvent::CredentialsChanged { ticket }
             | RegistryEvent::RecordUpdated { scope: ResolvedAttributeScope::TicketAt(ticket, _) }
             | RegistryEvent::AttributeSet {
                 scope: ResolvedAttributeScope::TicketAt(ticket, _),

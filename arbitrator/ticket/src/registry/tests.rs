@@ -57,6 +57,7 @@ fn build_sample_history() -> (Vec<Entry>, Registry) {
         min_move_interval: Duration::ZERO,
         required_attributes: BTreeMap::new(),
         stop_budget: Duration::from_millis(100),
+        is_lent: false,
     };
     let set = |ticket| Op::SetTicket { name: parse_name(ticket), policy: policy.clone() };
     let open = |site| Op::OpenSession {

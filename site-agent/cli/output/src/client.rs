@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tierce_api::control::{CommandSuccess, ControlOp, Role, StatusView};
+use tierce_api::control::{Role, StatusView};
 use tierce_api::query::{ControlCall, GetStatus};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{CallError, blocking};
@@ -121,11 +121,11 @@ impl Client {
     ///
     /// Fails if the daemon is unreachable or refuses the change. A timeout or disconnect after the
     /// request was sent yields `OUTCOME_UNKNOWN`.
-    pub fn request_change(
+    pub fn request_change<C: ControlCall>(
         &self,
-        request: ControlOp,
+        request: C,
         wait: Duration,
-    ) -> Result<CommandSuccess, Failure> {
+    ) -> Result<C::Response, Failure> {
         self.call(request, RequestKind::Mutation, wait.saturating_add(CHANGE_REQUEST_TIMEOUT))
     }
 

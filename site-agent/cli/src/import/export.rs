@@ -261,6 +261,7 @@ fn unsupported_settings(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
             "data",
             "booth does not track replication: use a promotable clone in Pacemaker",
         ),
+        (t.lend.is_some(), "lend", "booth lends no ticket: run the program under Pacemaker"),
         (
             t.gates.len() > 1,
             "gate",

@@ -33,13 +33,24 @@ used. A new invitation for a machine voids the one before.";
 #[derive(Clone, Debug, Args)]
 #[command(after_help = INVITE_HELP)]
 pub(crate) struct InviteArgs {
-    /// The name of a member or a node in agent.toml.
-    pub(crate) name: String,
+    /// The name of a member or a node in agent.toml. With --ticket, a name for the credential.
+    #[arg(required_unless_present = "ticket")]
+    name: Option<String>,
+    /// Print a credential that can only borrow this ticket at this site.
+    #[arg(long, value_name = "TICKET", conflicts_with_all = ["ttl", "ca"])]
+    ticket: Option<String>,
     /// How long the invitation is valid [default: 24h].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     #[command(flatten)]
     certificate_only: CertificateOnlyArgs,
+}
+
+impl InviteArgs {
+    /// Names the change for the audit trail, unless the agent makes and records it.
+    pub(crate) fn local_action(&self) -> Option<String> {
+        self.name.as_ref().filter(|_| self.ticket.is_none()).map(|name| format!("invite {name}"))
+    }
 }
 
 #[derive(Clone, Debug, Args)]
@@ -64,6 +75,10 @@ pub(super) struct IssuedInvitation {
 }
 
 pub(crate) fn invite(ctx: &CliContext, args: &InviteArgs) -> Result<Exit, Failure> {
+    if let Some(ticket) = &args.ticket {
+        return crate::credential::issue(ctx, ticket, args.name.clone());
+    }
+    let name = args.name.as_deref().unwrap_or_default();
     let ttl = args.ttl.unwrap_or(DEFAULT_INVITE_TTL);
     if ttl > MAX_INVITE_TTL || ttl < Duration::from_secs(1) {
         return Err(Failure::new(
@@ -76,9 +91,9 @@ pub(crate) fn invite(ctx: &CliContext, args: &InviteArgs) -> Result<Exit, Failur
     }
     let CertificateOnlyArgs { ca, role, addresses } = &args.certificate_only;
     if let (Some(ca), Some(role)) = (ca, role) {
-        return pki::print_certificate_only_invitation(ctx, ca, *role, &args.name, addresses, ttl);
+        return pki::print_certificate_only_invitation(ctx, ca, *role, name, addresses, ttl);
     }
-    let invited = [create_invitation(&default_config_path(), &args.name, ttl)?];
+    let invited = [create_invitation(&default_config_path(), name, ttl)?];
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({ "invitations": invited }))?;
     } else {

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 
 use super::Agent;
 use super::config_loader::{find_unreachable_member, load_config};
+use super::lending::{bind_api, lender_options};
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
@@ -163,6 +164,10 @@ impl Agent {
             return Err(ReloadError::UnsupportedChanges(refused));
         }
         let tenant = parse_tenant(&new)?;
+        let lender = self.shared.runner.lender().clone();
+        let api_error = |error| ReloadError::UnsupportedChanges(vec![format!("api: {error}")]);
+        let api_listener =
+            if lender.is_started() { None } else { bind_api(&new).map_err(api_error)? };
         let runs = self.shared.runner.view().await.tickets;
         let is_removed = |(name, run): &(&String, &LocalTicketStatus)| {
             run.is_active() && new.ticket(name).is_none()
@@ -196,6 +201,12 @@ impl Agent {
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
         let shared = self.shared.clone();
         self.renew_while(shared.runner.backend().reload_config(&old, &new, &active)).await?;
+        if let Some(listener) = api_listener {
+            lender_options(&new, &shared.member, self.lease_timing, self.previous_lease_end)
+                .and_then(|options| lender.start(listener, options))
+                .map_err(api_error)?;
+            self.schedule_runner_sync();
+        }
         let sent = self
             .shared
             .member

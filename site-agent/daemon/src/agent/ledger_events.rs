@@ -92,7 +92,9 @@ impl Agent {
                 self.schedule_runner_sync();
                 self.is_config_sync_due = true;
             }
-            RegistryEvent::TicketRemoved { .. } => self.schedule_runner_sync(),
+            RegistryEvent::TicketRemoved { .. } | RegistryEvent::CredentialsChanged { .. } => {
+                self.schedule_runner_sync();
+            }
             RegistryEvent::Released { ticket, .. }
             | RegistryEvent::HandoverStarted { ticket, .. }
             | RegistryEvent::HandoverCancelled { ticket, .. }

@@ -16,6 +16,7 @@
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
 //! - `start_failure`, `outages` and `disk_stall`: hand over tickets that this site cannot serve.
+//! - `lending`: starts the HTTP API, and tells it what the ledger says.
 //! - `probes`: asks the services as a client would.
 //! - `headroom`: measures late renewals, stalls and lapses.
 //! - `health_publisher`: publishes faults to the other sites.
@@ -38,6 +39,7 @@ mod headroom;
 mod health_publisher;
 mod known_sites;
 mod ledger_events;
+mod lending;
 mod outages;
 mod probes;
 mod report_listener;
@@ -77,6 +79,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use self::event_queue::EventQueue;
+pub(crate) use self::lending::api_identity;
 use crate::backend::{AgentRole, SiteBackend};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, LEASE_TIMING_SYNC_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
@@ -139,6 +142,8 @@ struct Agent {
     refused_starts: BTreeMap<TicketId, Term>,
     /// The time at which the runner is next sent the ledger's tickets and the session.
     next_runner_sync_at: Option<Instant>,
+    /// All time that earlier agents have lent to borrowers has run out by then.
+    previous_lease_end: HolderTime,
     /// How long `sync_runner_with_ledger` last took. A slow sync delays the next one in proportion.
     last_runner_sync_duration: Duration,
     is_config_sync_due: bool,
@@ -347,6 +352,7 @@ impl Agent {
             tickets_with_old_settings: Vec::new(),
             refused_starts: BTreeMap::new(),
             next_runner_sync_at: Some(Instant::now()),
+            previous_lease_end: HolderTime::default(),
             last_runner_sync_duration: Duration::ZERO,
             is_config_sync_due: true,
             is_config_sync_running: Arc::default(),

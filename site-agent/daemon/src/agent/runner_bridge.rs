@@ -217,8 +217,16 @@ impl Agent {
                     .or_default()
                     .last_stop_duration = Some(duration);
                 let name = self.shared.ticket_name(ticket);
-                if self.shared.config().ticket(&name).is_some_and(|t| t.data.is_some()) {
-                    tokio::spawn(copies::release_after_catch_up(self.shared.clone(), ticket, term));
+                let (shared, config) = (self.shared.clone(), self.shared.config());
+                let (configured, lease_end) = (config.ticket(&name), self.previous_lease_end);
+                let is_unaware = now() < lease_end && configured.is_none_or(|t| t.lend.is_none());
+                if is_unaware || configured.is_some_and(|t| t.data.is_some()) {
+                    tokio::spawn(async move {
+                        if is_unaware {
+                            shared.outlast_unknown_borrowers(ticket, lease_end).await;
+                        }
+                        copies::release_after_catch_up(shared, ticket, term).await;
+                    });
                 } else {
                     self.send_to_member(Input::Stopped { ticket, term });
                 }
@@ -329,6 +337,7 @@ impl Agent {
             (tickets, member.holder().and_then(Holder::session))
         });
         let Some((tickets, session)) = read.await else { return };
+        self.shared.publish_ledger_to_lender().await;
         if let Some((names, policies)) = tickets {
             self.shared.runner.send_command(policies);
             let known = names.iter().map(|(id, n)| (*id, n.clone())).collect();

@@ -15,6 +15,7 @@ use tierce_cluster::agent::{
     NodeToAgent, Record,
 };
 use tierce_config::Config;
+use tierce_lender::{Lender, Update};
 use tierce_member::{MemberHandle, SiteJournal, SiteJournalRequest, SiteWriteAck};
 use tierce_remedy::Tierce;
 use tierce_store::OwnedRecord;
@@ -297,7 +298,7 @@ impl ActiveRole {
 impl NodeBridge {
     /// Spawns a task that forwards messages until this agent is deactivated. The cause then arrives
     /// in `ActiveRole::deactivation_reason`.
-    pub(super) fn spawn(self, member: MemberHandle) -> ActiveRole {
+    pub(super) fn spawn(self, member: MemberHandle, lender: Lender) -> ActiveRole {
         let Self { uplink, mut node_writer, mut node_reader, mut journal_writes, write_acks } =
             self;
         let (reason_tx, reason_rx) = oneshot::channel();
@@ -315,11 +316,11 @@ impl NodeBridge {
                     match node_reader.receive().await {
                         Ok(NodeToAgent::ActiveUntil(until)) => {
                             let until = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
+                            let until = HolderTime::from_nanos(until);
+                            lender.update(Update::ActiveUntil(until));
                             // The input is dropped if the member's queue is full. That is harmless,
                             // because the node soon sends a newer deadline.
-                            let _ = member.try_send_core_input(Input::ActiveUntil(
-                                HolderTime::from_nanos(until),
-                            ));
+                            let _ = member.try_send_core_input(Input::ActiveUntil(until));
                         }
                         Ok(NodeToAgent::WriteDurable { write_id: number, last_record: last }) => {
                             let _ = write_acks

@@ -19,6 +19,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
 use tierce_config::{Config, DiagnosticLevel, check_config};
+use tierce_lender::Lender;
 use tierce_link::pki::{CERT_FILE, MemberCredentials};
 use tierce_link::{QuicLinkSettings, TenantQuota};
 use tierce_member::{
@@ -35,6 +36,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::lending::{bind_api, lender_options};
 use super::standby::Activation;
 use super::{Agent, SignalAction, SignalListener};
 use crate::authority::serve_invitations_and_joins;
@@ -44,7 +46,7 @@ use crate::history::{History, HistoryError};
 use crate::limits::{
     DISK_SPACE_POLL_INTERVAL, MAX_PENDING_MAIN_LOOP_REQUESTS, SYSTEMD_START_TIMEOUT_EXTENSION,
 };
-use crate::runner::{LeaseDeadlineFile, Runner, RunnerError, RunnerOptions};
+use crate::runner::{LeaseDeadlineFile, Runner, RunnerError, RunnerOptions, now};
 use crate::shared::{AgentContext, SharedConfig};
 use crate::stores::{history_dir, store_dir};
 use crate::{control, metrics, report};
@@ -265,12 +267,12 @@ pub(super) async fn start_agent(
     if has_one_machine {
         host.link().set_placement(crate::clones::placement_at_start(&config));
     }
-    let mut active_role = None;
+    let (mut active_role, lender) = (None, Lender::default());
     let (member, member_events) = if let Some(activation) = activation {
         let (journal, bridge) = activation.split();
         let (member, events) =
             host.add_member_with_site_journal(&member_options(&config)?, journal)?;
-        active_role = Some(bridge.spawn(member.clone()));
+        active_role = Some(bridge.spawn(member.clone(), lender.clone()));
         (member, events)
     } else {
         host.add_member(member_options(&config)?)?
@@ -284,6 +286,15 @@ pub(super) async fn start_agent(
     let timing = ledger_timing.await.flatten().unwrap_or(timing);
     options.timing = super::config_sync::runner_timing(timing, &config);
     options.guard_stop_command = stop_command;
+    let longest_lease = timing.promise.max(config.timing().promise);
+    let previous_lease_end = (now() + longest_lease).max(previous_deadline.unwrap_or_default());
+    let api_error = || StartError::io("starting the API");
+    if let Some(listener) = bind_api(&config).map_err(api_error())? {
+        lender_options(&config, &member, timing, previous_lease_end)
+            .and_then(|options| lender.start(listener, options))
+            .map_err(api_error())?;
+    }
+    options.lender = lender;
     let (runner, runner_events) = Runner::spawn(options)?;
 
     let socket = config.control_socket();
@@ -348,6 +359,7 @@ pub(super) async fn start_agent(
     agent.lease_timing = timing;
     agent.headroom.tracker = HeadroomTracker::new(previous_deadline);
     agent.active_role = active_role;
+    agent.previous_lease_end = previous_lease_end;
     agent.load_fence_devices();
     Ok(agent)
 }

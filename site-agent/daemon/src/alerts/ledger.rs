@@ -63,6 +63,7 @@ pub(super) fn event_for_decision(
         | RegistryEvent::KeyListChanged
         | RegistryEvent::KeyReplaced { .. }
         | RegistryEvent::AttributeSet { .. }
+        | RegistryEvent::CredentialsChanged { .. }
         | RegistryEvent::RecordUpdated { .. }
         | RegistryEvent::Lapsed { .. }
         | RegistryEvent::StartCleared { .. }

@@ -112,6 +112,10 @@ fn describe_service(ticket: &TicketConfig, cib: &[ResourceDefinition]) -> Settin
         };
         insert(format!("{kind}.{endpoint}"), SettingValue::plain("present"));
     }
+    if let Some(lend) = &ticket.lend {
+        insert("lend.seats".to_owned(), SettingValue::Plain(lend.seats().to_string()));
+        insert("lend.on-demand".to_owned(), SettingValue::Plain(lend.is_on_demand().to_string()));
+    }
     if let Some(data) = &ticket.data {
         insert("data.driver".to_owned(), SettingValue::Plain(data.driver.to_string()));
     }

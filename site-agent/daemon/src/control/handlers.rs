@@ -2,6 +2,7 @@
 
 mod agent;
 mod authority;
+mod credentials;
 pub(super) mod data;
 mod handover;
 mod measure;
@@ -19,10 +20,11 @@ use tierce_api::control::{
     AlertHookView, Caller, CommandSuccess, ControlOp, CopyFacts, DecisionView, PlanView,
     PolicyView, Reply, StatusView, TicketView,
 };
+use tierce_api::credential::Credential;
 use tierce_api::headroom::LinkMeasurement;
 use tierce_api::query::{
     CommitCopy, GetAlerts, GetCopies, GetHistory, GetPlan, GetStatus, GetTicket, Handler,
-    MeasureLinks, dispatch,
+    IssueCredential, MeasureLinks, dispatch,
 };
 use tierce_config::TicketConfig;
 use tierce_remedy::{Tierce, remedy};
@@ -132,6 +134,9 @@ impl Handler for RequestContext<'_> {
             ControlOp::SetAttribute { site, ticket, name: attribute, value } => {
                 self.set_attribute(&site, ticket.as_deref(), &attribute, value).await
             }
+            ControlOp::RevokeCredential { name, credential } => {
+                self.revoke_credential(parse_name(&name)?, parse_name(&credential)?).await
+            }
             ControlOp::RecordDrill { name, site, at } => {
                 self.record_ticket_update(&name, &site, TicketUpdate::DrilledAt(at)).await
             }
@@ -174,6 +179,7 @@ impl Handler for RequestContext<'_> {
             | ControlOp::Copies { .. }
             | ControlOp::CommitCopy { .. }
             | ControlOp::Alerts { .. }
+            | ControlOp::IssueCredential { .. }
             | ControlOp::MeasureLinks { .. }
             | ControlOp::TenantList { .. }
             | ControlOp::TenantAdd { .. }
@@ -191,6 +197,11 @@ impl Handler for RequestContext<'_> {
 
     async fn measure_links(&self, query: MeasureLinks) -> HandlerResult<Vec<LinkMeasurement>> {
         self.probe_members(query.duration.into()).await
+    }
+
+    async fn issue_credential(&self, query: IssueCredential) -> HandlerResult<Credential> {
+        let name = query.credential.as_deref().map(parse_name).transpose()?;
+        self.create_credential(parse_name(&query.name)?, name).await
     }
 
     async fn get_ticket(&self, query: GetTicket) -> HandlerResult<TicketView> {
@@ -431,8 +442,11 @@ impl RequestContext<'_> {
         let timing = timing.unwrap_or_else(|| self.shared.config().timing());
         let is_new = old.is_none();
         let default = default_ticket_config(name.as_str()).to_ledger_policy(&timing);
-        let policy = merge_policy(view, old.unwrap_or(default))?;
+        let mut policy = merge_policy(view, old.unwrap_or(default))?;
         let config = self.shared.config();
+        if let Some(configured) = config.ticket(name.as_str()) {
+            policy.is_lent = configured.lend.is_some();
+        }
         if policy.on_loss != LossPolicy::Freeze
             && config.ticket(name.as_str()).is_some_and(TicketConfig::has_freeze_policy)
         {

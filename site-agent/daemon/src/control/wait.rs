@@ -394,6 +394,7 @@ mod tests {
             min_move_interval: Duration::ZERO,
             required_attributes: BTreeMap::new(),
             stop_budget: Duration::from_millis(300),
+            is_lent: false,
         };
         let ticket = Ticket {
             data: None,

@@ -32,6 +32,7 @@ const NON_SECRET_CONFIG_KEYS: &[&str] = &[
     "accept-differences",
     "address",
     "addresses",
+    "api",
     "area",
     "ca",
     "communities",

@@ -34,6 +34,8 @@ impl RunnerTask {
     pub(super) fn execute_pending_effects(&mut self, now: HolderTime) {
         while let Some(index) = self.tickets_with_pending_effects.pop_first() {
             self.apply_pending_settings(now, index);
+            self.monitor_borrowers(now, index);
+            self.publish_run(index);
             self.publish_kernel_lease(index);
             self.sync_dns_names(index);
             while let Some(effect) = self.tickets[index].state_machine.poll_effect() {
@@ -92,6 +94,7 @@ impl RunnerTask {
             }
             Effect::DisarmGuard(term) => {
                 self.tickets[index].pinned_deadline = None;
+                self.publish_run(index);
                 if let Some(id) = self.tickets[index].id {
                     self.guard.disarm(guard::to_guard_ticket(id), guard::to_guard_term(term));
                 }
@@ -141,6 +144,9 @@ impl RunnerTask {
         let Some(component) = managed.settings.components.get(resource_index).cloned() else {
             return;
         };
+        if matches!(component, ServiceComponent::Borrowers(_)) {
+            return self.spawn_borrower_action(index, resource_index, operation_id, action);
+        }
         let name = managed.settings.name.clone();
         let mut env = ProcessOwner::from_config(&self.options.config).ticket_marker_env(&name);
         if term > Term(0) {
@@ -219,6 +225,7 @@ impl RunnerTask {
                     (ServiceComponent::DataPrimary(_), _) => {
                         return ResourceActionResult::NotRunning;
                     }
+                    (ServiceComponent::Borrowers(_), _) => unreachable!("the API has the action"),
                     (ServiceComponent::RootFs, _) => return super::root_fs::run_action(action),
                     (ServiceComponent::Removed(removed), _) => {
                         return removed.run_action(&executor, action, &context).await;
@@ -489,6 +496,7 @@ impl RunnerTask {
             }
         }
         self.tasks.abort_all();
+        self.options.lender.update(tierce_lender::Update::Shutdown);
         // The site's nodes keep running without this agent, so send them the newest lease before
         // exiting.
         self.is_extending_leases = false;

@@ -16,6 +16,7 @@ use tierce_dns::PropagationResult;
 use tierce_enforcement::runner::{Input, ResourceActionResult, TicketStateMachine};
 use tierce_executor::Executor;
 use tierce_guard_client::{GuardLink, GuardLinkEvent, KernelLeases};
+use tierce_lender::SeatUsage;
 use tierce_reconciler::{Reconciler, Repair};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
@@ -25,6 +26,7 @@ use tierce_ticket::timing::Timing;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use super::borrowers::BorrowerMonitor;
 use super::clock;
 use super::dns::{DnsNames, DnsUpdateState, NameRepairTarget, NameSpec, UpdateResult};
 use super::endpoint_reload::EndpointReload;
@@ -67,6 +69,7 @@ pub(super) struct ManagedTicket {
     pub(super) next_timer_at: Option<HolderTime>,
     /// The completion time of the last action. Cluster observations that began earlier are stale.
     pub(super) last_action_at: HolderTime,
+    pub(super) borrowers: BorrowerMonitor,
 }
 
 impl ManagedTicket {
@@ -123,7 +126,10 @@ pub(super) enum TaskResult {
     },
 }
 
+type SeatReport = (String, SeatUsage);
+
 enum Wakeup {
+    SeatsReported(SeatReport),
     /// `None` if the task was aborted.
     TaskFinished(Option<TaskResult>),
     GuardReadable,
@@ -182,6 +188,8 @@ pub(super) struct RunnerTask {
     pub(super) backend: Arc<dyn SiteBackend>,
     pub(super) site_monitor: SiteMonitor,
     pub(super) protection_inputs: ProtectionInputs,
+    pub(super) seat_reports:
+        (mpsc::UnboundedSender<SeatReport>, mpsc::UnboundedReceiver<SeatReport>),
 }
 
 impl RunnerTask {
@@ -213,6 +221,7 @@ impl RunnerTask {
             backend,
             site_monitor: monitor,
             protection_inputs: ProtectionInputs::default(),
+            seat_reports: mpsc::unbounded_channel(),
             timing,
             site: config.site.clone(),
             emergency_stop_config_path: options.config_path.clone(),
@@ -288,6 +297,7 @@ impl RunnerTask {
         let wakeup = tokio::select! {
             biased;
             () = self.mailbox.wakeup.notified() => Wakeup::MailboxOrTimer,
+            Some(report) = self.seat_reports.1.recv() => Wakeup::SeatsReported(report),
             Some(result) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                 Wakeup::TaskFinished(result.ok())
             }
@@ -314,6 +324,7 @@ impl RunnerTask {
                     }
                 }
             }
+            Wakeup::SeatsReported((ticket, usage)) => self.handle_seat_usage(&ticket, usage),
             Wakeup::GuardReadable => self.guard.receive_replies(guard::to_boot_time(clock::now())),
             Wakeup::EventChannelReady(is_open) => self.flush_outbox(is_open),
             Wakeup::ReconcilerReported(repairs) => self.report_repairs(repairs),
@@ -376,6 +387,7 @@ impl RunnerTask {
                 RunnerRequest::Reconfigure(tickets, timing) => {
                     self.set_timing(now, timing);
                     self.load_ticket_settings(&tickets);
+                    self.publish_all_runs();
                     self.update_reported_readiness();
                 }
                 RunnerRequest::PreloadRouteBackends(backends) => {
@@ -439,6 +451,7 @@ impl RunnerTask {
                     }
                     None => {
                         self.bare_tickets.remove(&ticket);
+                        self.publish_bare_run(ticket);
                     }
                 }
             }
@@ -461,6 +474,7 @@ impl RunnerTask {
             RunnerCommand::PinTicketDeadline { ticket, name, deadline } => {
                 if let Some(index) = self.bind_ticket_id(ticket, &name) {
                     self.tickets[index].pinned_deadline = Some(deadline);
+                    self.publish_run(index);
                     self.publish_kernel_lease(index);
                     self.guard.pin_deadline(
                         guard::to_guard_ticket(ticket),
@@ -509,6 +523,7 @@ impl RunnerTask {
             return;
         }
         *bare = BareTicket { term, is_held: true };
+        self.publish_bare_run(ticket);
         self.queue_event(RunnerEvent::Started { ticket, term, elapsed: std::time::Duration::ZERO });
     }
 
@@ -518,6 +533,7 @@ impl RunnerTask {
             return;
         }
         *bare = BareTicket { term, is_held: false };
+        self.publish_bare_run(ticket);
         self.queue_event(RunnerEvent::Stopped { ticket, term, elapsed: std::time::Duration::ZERO });
     }
 
@@ -526,6 +542,7 @@ impl RunnerTask {
         self.tickets[index].state_machine.set_lease_stop_at(stop_at);
         self.tickets[index].state_machine.handle_input(now, input);
         self.tickets[index].end_adoption_if_probed();
+        self.publish_run(index);
         self.tickets_with_pending_effects.insert(index);
     }
 
@@ -678,10 +695,12 @@ impl RunnerTask {
             dns_update: DnsUpdateState::default(),
             next_timer_at: None,
             last_action_at: now,
+            borrowers: BorrowerMonitor::default(),
             settings,
             configured_settings: configured,
         });
         self.index_by_name.insert(self.tickets[index].settings.name.clone(), index);
+        self.publish_lend_settings(index);
         self.refresh_containment(index);
         self.tickets_with_pending_effects.insert(index);
     }
@@ -712,6 +731,7 @@ impl RunnerTask {
         }
         entry.state_machine.resume_after_reconfigure(now);
         self.release_unused_endpoints(&old);
+        self.publish_lend_settings(index);
         // Probe all resources now, because a newly configured one may be running already. The
         // standby's periodic probes would miss it if it has no monitor.
         self.step_state_machine(now, index, Input::PrepareTakeover);

@@ -56,7 +56,10 @@ impl RunnerTask {
         } else if let Some(cut_at) = self.endpoints_shut_at(index) {
             let [stop_at, cut_at] = [self.lease_stop_due_at(index), cut_at]
                 .map(|at| Duration::from_nanos(at.as_nanos()));
-            let has_non_members = !settings.components.iter().all(is_in_containment_registry);
+            let has_non_members = settings.components.iter().any(|component| {
+                !is_in_containment_registry(component)
+                    && !matches!(component, ServiceComponent::Borrowers(_))
+            });
             self.kernel_leases.publish(
                 &settings.name,
                 Lease {

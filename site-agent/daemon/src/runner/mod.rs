@@ -21,6 +21,7 @@
 //! | `route_sweep` | repairs routes, and withdraws those that outlast their ticket |
 //! | `site_monitor` | compares the backend's observations with the desired state |
 //! | `adoption` | keeps addresses and followers alive while a restarted agent takes over |
+//! | `borrowers` | tells the HTTP API what runs, and notices when borrowers are missing |
 //! | `last_lease` | keeps the lease's deadline across a restart |
 //! | `removed` | stops resources that were removed from the configuration |
 //! | `stop_ticket` | the emergency stop that the guard runs in place of the agent |
@@ -33,6 +34,7 @@
 mod address_refresher;
 mod address_repair;
 mod adoption;
+mod borrowers;
 mod crash_loop;
 mod dns;
 mod effects;
@@ -62,12 +64,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 pub use self::dns::DnsStatus;
-use tierce_api::control::{ResourceView, RouteView};
+use tierce_api::control::{BorrowersView, ResourceView, RouteView};
 use tierce_api::finding::Finding;
 use tierce_cluster::observation::tickets::UnrecoverableReason;
 use tierce_config::{Config, TicketConfig};
 pub use tierce_enforcement::runner::RunPhase;
 use tierce_executor::protection::ProtectionAssessment;
+use tierce_lender::Lender;
 use tierce_ticket::entry::{FailoverMode, RegrantCondition};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
@@ -221,7 +224,7 @@ pub struct LocalTicketStatus {
     pub phase: RunPhase,
     /// The current failure, or else the reason that the settings forbid a start.
     pub failure_reason: Option<String>,
-    /// Set if the service is allowed to run, but the site's cluster does not start it.
+    /// Set if the service is allowed to run, but its cluster or its borrowers do not run it.
     pub not_running_finding: Option<Finding>,
     /// The highest term that the runner has received for this ticket.
     pub term: Term,
@@ -254,6 +257,7 @@ pub struct LocalTicketStatus {
     pub endpoint_reload_error: Option<String>,
     pub routes: Vec<RouteView>,
     pub dns: DnsStatus,
+    pub borrowers: Option<BorrowersView>,
 }
 
 impl LocalTicketStatus {
@@ -285,6 +289,7 @@ pub struct RunnerOptions {
     /// The guard's stop command, to which `--config PATH --ticket NAME` is appended. Defaults to
     /// this executable's `stop-ticket`.
     pub guard_stop_command: Option<Vec<String>>,
+    pub lender: Lender,
     backend: Arc<dyn SiteBackend>,
 }
 
@@ -305,6 +310,7 @@ impl RunnerOptions {
             timing,
             executor_settings: executor,
             guard_stop_command: None,
+            lender: Lender::default(),
             backend,
         }
     }
@@ -337,7 +343,11 @@ impl Runner {
             Duration::MAX,
         )?;
         let (events, receiver) = mpsc::channel(limits::EVENT_CHANNEL_CAPACITY);
-        let handle = RunnerHandle { mailbox: Arc::default(), backend: options.backend.clone() };
+        let handle = RunnerHandle {
+            mailbox: Arc::default(),
+            backend: options.backend.clone(),
+            lender: options.lender.clone(),
+        };
         let mailbox = Arc::clone(&handle.mailbox);
         let stale_addresses = options.config.service_addresses_removed_since_save();
         let stop_config = options.config.save_as_in_use_config().unwrap_or_else(|error| {
@@ -391,6 +401,7 @@ impl Mailbox {
 pub struct RunnerHandle {
     mailbox: Arc<Mailbox>,
     backend: Arc<dyn SiteBackend>,
+    lender: Lender,
 }
 
 impl std::fmt::Debug for RunnerHandle {
@@ -419,6 +430,10 @@ impl RunnerHandle {
 
     pub(crate) fn backend(&self) -> &dyn SiteBackend {
         &*self.backend
+    }
+
+    pub(crate) fn lender(&self) -> &Lender {
+        &self.lender
     }
 
     pub(crate) fn copy_tasks(&self) -> &driver::CopyTasks {

@@ -69,8 +69,11 @@ impl RunnerTask {
 
     pub(super) fn reschedule_timer(&mut self, index: usize) {
         let entry = &mut self.tickets[index];
-        let deadlines =
-            [entry.state_machine.poll_deadline(), entry.readiness_checks.poll_deadline()];
+        let deadlines = [
+            entry.state_machine.poll_deadline(),
+            entry.readiness_checks.poll_deadline(),
+            entry.borrowers.start_deadline,
+        ];
         let next = deadlines
             .into_iter()
             .flatten()
@@ -94,6 +97,7 @@ impl RunnerTask {
         self.lease_deadline = Some(deadline);
         self.first_lease_deadline.get_or_insert(deadline);
         self.guard.renew_site_lease(guard::to_boot_time(deadline));
+        self.publish_site_lease();
         let now = clock::now();
         for index in 0..self.tickets.len() {
             if self.tickets[index].state_machine.start_awaits_lease_renewal(now) {
@@ -312,7 +316,8 @@ impl RunnerTask {
             let obstacle = self
                 .site_monitor
                 .grant_refusal_reason(&entry.settings)
-                .or_else(|| self.assess_protection(entry).grant_refusal_reason());
+                .or_else(|| self.assess_protection(entry).grant_refusal_reason())
+                .or_else(|| entry.missing_borrower_reason());
             if let Some(reason) =
                 entry.settings.plan.start_refusal_reason.as_ref().or(obstacle.as_ref())
             {
@@ -379,11 +384,15 @@ impl RunnerTask {
     pub(super) fn ticket_status(&self, index: usize) -> LocalTicketStatus {
         let entry = &self.tickets[index];
         let idle = self.site_monitor.not_running_finding(&entry.settings, entry.last_action_at);
-        let idle = idle.filter(|_| entry.state_machine.phase() == RunPhase::Running);
+        let is_running = entry.state_machine.phase() == RunPhase::Running;
+        let idle = idle.filter(|_| is_running);
+        let no_borrower = entry.no_borrower_finding().filter(|_| is_running);
         let resource = |(tracked, component): (&TrackedResource, &ServiceComponent)| {
-            let idle = idle
-                .as_ref()
-                .filter(|_| matches!(component, ServiceComponent::ClusterResources(_)));
+            let idle = match component {
+                ServiceComponent::ClusterResources(_) => idle.as_ref(),
+                ServiceComponent::Borrowers(_) => no_borrower.as_ref(),
+                _ => None,
+            };
             ResourceView {
                 id: component.id().to_owned(),
                 agent: component.agent_name(),
@@ -406,7 +415,7 @@ impl RunnerTask {
         LocalTicketStatus {
             phase: entry.state_machine.phase(),
             failure_reason: reason.map(str::to_owned),
-            not_running_finding: idle.clone(),
+            not_running_finding: idle.clone().or_else(|| no_borrower.clone()),
             term: entry.state_machine.term(),
             stop_timeout: entry
                 .state_machine
@@ -435,6 +444,7 @@ impl RunnerTask {
             endpoint_reload_error: entry.endpoint_reload_finding().map(|finding| finding.text),
             routes: self.endpoints.route_views(&entry.settings),
             dns: self.dns_names.status(index),
+            borrowers: entry.borrowers_view(),
         }
     }
 
@@ -443,6 +453,7 @@ impl RunnerTask {
         let resets = self.guard.last_resort().resets_machine();
         let ends = |(tracked, component): (&TrackedResource, &ServiceComponent)| match component {
             _ if resource_state(tracked) == ResourceState::Stopped => true,
+            ServiceComponent::Borrowers(_) => true,
             // Cluster resources depend on the nodes' guards, not on this agent's.
             ServiceComponent::ClusterResources(_) => {
                 self.site_monitor.stops_on_lease_expiry(&entry.settings.name)
@@ -499,6 +510,7 @@ impl RunnerTask {
         } else if !self.guard.is_enabled() {
             lines.push("no L2 guard: it is off".to_owned());
         }
+        lines.extend(entry.settings.lend().map(|_| "the borrowers' kernel timers".to_owned()));
         lines.extend(self.site_monitor.describe_follower_guards());
         let unwritten = self.dns_names.status(index).fault;
         let unwritten = unwritten.filter(|fault| fault.cause == Cause::NameNotWritten);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use tierce_api::finding::Finding;
 use tierce_enforcement::limits::DEFAULT_STOP_TIMEOUT;
 use tierce_enforcement::runner::{
-    Action, ResourceActionResult, ResourceRunPlan, TicketStateMachine,
+    Action, ResourceActionResult, ResourceKind, ResourceRunPlan, TicketStateMachine,
 };
 use tierce_executor::record::UnreadableRecord;
 use tierce_executor::{
@@ -179,7 +179,7 @@ impl RunnerTask {
             monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
             monitor_interval: None,
             max_restarts: 0,
-            represents_site_cluster: false,
+            kind: ResourceKind::Local,
         };
         entry.settings.plan.resources.insert(0, plan);
         entry.settings.plan.requires_guard |=

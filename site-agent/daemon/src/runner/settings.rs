@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_config::{
-    AddressConfig, DataConfig, DnsConfig, GateConfig, ResourceConfig, RouteConfig, Span,
-    TicketConfig,
+    AddressConfig, DataConfig, DnsConfig, GateConfig, LendConfig, ResourceConfig, RouteConfig,
+    Span, TicketConfig,
 };
 use tierce_containment::Registry;
 use tierce_enforcement::limits::DEFAULT_STOP_TIMEOUT;
-use tierce_enforcement::runner::{ResourceRunPlan, TicketRunPlan};
+use tierce_enforcement::runner::{ResourceKind, ResourceRunPlan, TicketRunPlan};
 use tierce_executor::{ResourceSpec, Settings as ExecutorSettings};
 use tierce_ticket::entry::LossPolicy;
 use tierce_ticket::ids::CopyName;
@@ -37,6 +37,8 @@ pub(crate) enum ServiceComponent {
     /// All resources that the named resource manager runs under the ticket.
     ClusterResources(String),
     RootFs,
+    /// The programs that borrow the ticket. Always the last component.
+    Borrowers(LendConfig),
     /// A resource that is no longer configured, but has not stopped yet.
     Removed(RemovedResource),
 }
@@ -48,6 +50,7 @@ impl ServiceComponent {
             Self::Resource(spec) => &spec.id,
             Self::ClusterResources(_) => "cluster",
             Self::RootFs => "root",
+            Self::Borrowers(_) => "borrowers",
             Self::Removed(removed) => removed.id(),
         }
     }
@@ -59,6 +62,7 @@ impl ServiceComponent {
             Self::Resource(spec) => spec.agent.to_string(),
             Self::ClusterResources(manager) => manager.clone(),
             Self::RootFs => "initramfs".to_owned(),
+            Self::Borrowers(_) => "lend".to_owned(),
             Self::Removed(_) => "removed".to_owned(),
         }
     }
@@ -88,8 +92,17 @@ impl TicketSettings {
         !ticket.resources.is_empty()
             || ticket.is_root_fs_ticket()
             || ticket.data.is_some()
+            || ticket.lend.is_some()
             || !ticket.gates.is_empty()
             || ticket.has_endpoint()
+    }
+
+    pub(crate) fn lend(&self) -> Option<&LendConfig> {
+        if let ServiceComponent::Borrowers(lend) = self.components.last()? {
+            Some(lend)
+        } else {
+            None
+        }
     }
 
     /// Compares what runs and how clients reach it, and ignores the times.
@@ -185,6 +198,10 @@ impl TicketSettings {
             specs.push(ServiceComponent::RootFs);
             plans.push(root_fs_run_plan(stop_budget));
         }
+        if let Some(lend) = &ticket.lend {
+            specs.push(ServiceComponent::Borrowers(lend.clone()));
+            plans.push(borrowers_run_plan(lend));
+        }
         let explicit = ticket.resources.iter().filter(|r| r.stop_timeout.is_some());
         let plan = TicketRunPlan {
             resources_with_explicit_stop_timeout: explicit.map(|r| r.id.clone()).collect(),
@@ -255,7 +272,7 @@ fn resource_run_plan(resource: &ResourceConfig) -> ResourceRunPlan {
         monitor_timeout: or_default(resource.monitor_timeout, limits::DEFAULT_MONITOR_TIMEOUT),
         monitor_interval: monitor_interval(resource),
         max_restarts: resource.max_restarts.unwrap_or(limits::DEFAULT_MAX_RESTARTS),
-        represents_site_cluster: false,
+        kind: ResourceKind::Local,
     }
 }
 
@@ -269,7 +286,7 @@ fn data_primary_run_plan(data: &DataConfig, stop_budget: Duration) -> ResourceRu
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
         monitor_interval: Some(limits::PRIMARY_MONITOR_INTERVAL),
         max_restarts: limits::DEFAULT_MAX_RESTARTS,
-        represents_site_cluster: false,
+        kind: ResourceKind::Local,
     }
 }
 
@@ -281,7 +298,19 @@ fn cluster_run_plan() -> ResourceRunPlan {
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
         monitor_interval: None, // `SiteSilenceMonitor` polls the cluster instead
         max_restarts: limits::DEFAULT_MAX_RESTARTS,
-        represents_site_cluster: true,
+        kind: ResourceKind::SiteCluster,
+    }
+}
+
+fn borrowers_run_plan(lend: &LendConfig) -> ResourceRunPlan {
+    ResourceRunPlan {
+        name: "the borrowers".to_owned(),
+        start_timeout: lend.start_timeout(),
+        stop_timeout: lend.stop_timeout(),
+        monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
+        monitor_interval: None, // the API reports each change
+        max_restarts: 0,
+        kind: ResourceKind::Borrowers,
     }
 }
 
@@ -293,7 +322,7 @@ fn root_fs_run_plan(stop_budget: Duration) -> ResourceRunPlan {
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
         monitor_interval: None,
         max_restarts: 0,
-        represents_site_cluster: false,
+        kind: ResourceKind::Local,
     }
 }
 

@@ -89,6 +89,7 @@ impl SiteMonitor {
         if self.backend.unused_ticket_policy() == UnusedTicketPolicy::Report
             && !state.has_dependents
             && !settings.plan.has_endpoints
+            && settings.lend().is_none()
         {
             let name = &settings.name;
             let remedy = Remedy::from(Tierce::ClusterSetTicket(&"RESOURCE", &name));

@@ -130,7 +130,8 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
                 demotion_error =
                     demoted.err().map(|reason| may_still_run(kind.id(), reason.to_string()));
             }
-            ServiceComponent::Removed(_) => {} // `removed` is stopped below
+            // `removed` is stopped below, and borrowers end by their own timers.
+            ServiceComponent::Removed(_) | ServiceComponent::Borrowers(_) => {}
             ServiceComponent::ClusterResources(_) => {
                 let result = backend.emergency_stop(name, budget).await;
                 cluster_result =

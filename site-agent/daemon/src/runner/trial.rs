@@ -186,7 +186,9 @@ impl Trial {
                         }),
                     }
                 }
-                ServiceComponent::ClusterResources(_) | ServiceComponent::Removed(_) => {}
+                ServiceComponent::ClusterResources(_)
+                | ServiceComponent::Removed(_)
+                | ServiceComponent::Borrowers(_) => {}
                 ServiceComponent::RootFs => return Err(TrialError::RootFsUnsupported),
             }
         }

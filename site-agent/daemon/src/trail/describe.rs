@@ -15,8 +15,9 @@ use crate::view::ticket::policy_view;
 
 /// The fields of a request that name its target, each with the word that introduces it. Other
 /// fields are left out, so that no secret gets into a record.
-const TARGET_FIELDS: [(&str, &str); 7] = [
+const TARGET_FIELDS: [(&str, &str); 8] = [
     ("name", ""),
+    ("credential", "named "),
     ("member", ""),
     ("site", "site "),
     ("copy", "copy "),

@@ -192,7 +192,10 @@ impl AgentSnapshot {
         let configured = self.config.ticket(ticket.name.as_str());
         if is_local
             && configured.is_none_or(|c| {
-                c.resources.is_empty() && c.data.is_none() && !c.is_root_fs_ticket()
+                c.resources.is_empty()
+                    && c.data.is_none()
+                    && c.lend.is_none()
+                    && !c.is_root_fs_ticket()
             })
         {
             return StepEstimate::new(

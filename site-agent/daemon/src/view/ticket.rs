@@ -118,6 +118,11 @@ impl AgentSnapshot {
                 .map(|(site, _)| site.to_string())
                 .collect(),
             samba: collect_by_site(ticket, |record| record.samba.clone()),
+            borrowers: status.and_then(|status| status.borrowers),
+            credentials: collect_by_site(ticket, |record| {
+                let names = record.credentials.keys().map(ToString::to_string);
+                (!record.credentials.is_empty()).then(|| names.collect())
+            }),
         }
     }
 

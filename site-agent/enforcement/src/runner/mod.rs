@@ -33,7 +33,7 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 pub use resource::{
-    Action, ResourceActionResult, ResourceRunPlan, ResourceRunState, TrackedResource,
+    Action, ResourceActionResult, ResourceKind, ResourceRunPlan, ResourceRunState, TrackedResource,
 };
 
 use crate::limits::{MAX_PROBE_AGE_AT_START, OVERDUE_STOP_RETRY_INTERVAL, STOP_RETRY_INTERVAL};

@@ -4,8 +4,8 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{
-    Action, Effect, EndpointState, GuardState, LifecycleEvent, ResourceRunState, RunGoal,
-    StopFailureLevel, TicketStateMachine, TrackedResource,
+    Action, Effect, EndpointState, GuardState, LifecycleEvent, ResourceKind, ResourceRunState,
+    RunGoal, StopFailureLevel, TicketStateMachine, TrackedResource,
 };
 
 impl TicketStateMachine {
@@ -158,7 +158,9 @@ impl TicketStateMachine {
             let resource = &self.resources[index];
             let is_settled =
                 resource.state == ResourceRunState::Stopped && resource.in_flight.is_none();
-            if !is_settled && !resource.has_stop_failed {
+            let is_awaited =
+                self.is_stop_planned || self.plan.resources[index].kind != ResourceKind::Borrowers;
+            if !is_settled && !resource.has_stop_failed && is_awaited {
                 // Earlier resources wait for this one, unless its stop has failed.
                 break;
             }

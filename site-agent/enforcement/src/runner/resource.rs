@@ -20,8 +20,18 @@ pub struct ResourceRunPlan {
     pub monitor_interval: Option<Duration>,
     /// If the resource fails again after this many restarts, the ticket's start is abandoned.
     pub max_restarts: u32,
-    /// The resource represents the site's whole cluster, so a planned stop drains it first.
-    pub represents_site_cluster: bool,
+    pub kind: ResourceKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResourceKind {
+    /// Runs on this machine.
+    Local,
+    /// The site's whole cluster. A planned stop drains it first.
+    SiteCluster,
+    /// The programs that borrow the ticket. They end by themselves with the lease, so their stop is
+    /// never cut short, and an urgent stop of the other resources does not wait for it (L3).
+    Borrowers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

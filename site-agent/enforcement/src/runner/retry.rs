@@ -4,7 +4,7 @@
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::{Action, EndpointState, ResourceRunState, RunGoal, TicketStateMachine};
+use super::{Action, EndpointState, ResourceKind, ResourceRunState, RunGoal, TicketStateMachine};
 use crate::limits::MAX_PROBE_AGE_AT_START;
 use crate::runner::RunPhase;
 
@@ -26,12 +26,22 @@ impl TicketStateMachine {
             resource.needs_restart =
                 has_reached_failed_resource && resource.state != ResourceRunState::Stopped;
         }
+        let mut resources = &mut self.resources[..];
+        if self.plan.resources.last().is_some_and(|last| last.kind == ResourceKind::Borrowers)
+            && let [others @ .., borrowers] = resources
+        {
+            if borrowers.state == ResourceRunState::Running {
+                // Only another start waits for a borrower.
+                borrowers.state = ResourceRunState::PartiallyRunning;
+            }
+            resources = others;
+        }
         // If all resources seem to run, start the last one again. It may represent the site's
         // cluster, which can fail without a failed action, and only a start shows whether the
         // cluster has recovered. For any other running resource, a start is a no-op.
         let are_all_running =
-            self.resources.iter().all(|resource| resource.state == ResourceRunState::Running);
-        if let Some(last) = self.resources.len().checked_sub(1)
+            resources.iter().all(|resource| resource.state == ResourceRunState::Running);
+        if let Some(last) = resources.len().checked_sub(1)
             && are_all_running
             && !self.has_lease_expired(now)
             && (!self.plan.requires_guard || self.is_guard_armed())

@@ -10,8 +10,8 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{
-    Action, Effect, EndpointState, GuardState, LifecycleEvent, ResourceRunState, RunGoal,
-    StopFailureLevel, TicketStateMachine,
+    Action, Effect, EndpointState, GuardState, LifecycleEvent, ResourceKind, ResourceRunState,
+    RunGoal, StopFailureLevel, TicketStateMachine,
 };
 use crate::limits::{
     DEFAULT_STOP_TIMEOUT, MAX_STOP_RETRY_TIMEOUT, MAX_UNIT_STOP_TIMEOUT, MIN_URGENT_STOP_TIMEOUT,
@@ -51,7 +51,7 @@ impl TicketStateMachine {
 
     /// Sums the planned-stop timeouts, using `cluster_timeout` for the site's cluster.
     pub fn total_stop_timeout(&self, cluster_timeout: Duration) -> Duration {
-        let local = self.plan.resources.iter().filter(|resource| !resource.represents_site_cluster);
+        let local = self.plan.resources.iter().filter(|r| r.kind != ResourceKind::SiteCluster);
         local.map(|resource| resource.stop_timeout).fold(cluster_timeout, Duration::saturating_add)
     }
 
@@ -180,7 +180,7 @@ impl TicketStateMachine {
                 .in_flight
                 .as_ref()
                 .is_some_and(|pending| pending.relies_on_lease_renewal)
-                && (is_overdue || self.plan.resources[index].represents_site_cluster)
+                && (is_overdue || self.plan.resources[index].kind == ResourceKind::SiteCluster)
             {
                 self.cancel_action(index);
             }
@@ -188,8 +188,8 @@ impl TicketStateMachine {
     }
 
     pub(super) fn next_stop_action(&self, index: usize) -> Action {
-        let must_drain =
-            self.plan.resources[index].represents_site_cluster && !self.resources[index].is_drained;
+        let must_drain = self.plan.resources[index].kind == ResourceKind::SiteCluster
+            && !self.resources[index].is_drained;
         if must_drain && self.is_in_planned_stop() { Action::Drain } else { Action::Stop }
     }
 
@@ -205,6 +205,7 @@ impl TicketStateMachine {
             Duration::ZERO
         };
         match self.goal {
+            _ if plan.kind == ResourceKind::Borrowers => (plan.stop_timeout, false),
             RunGoal::Down { .. } if self.is_stop_planned && !is_active(Bug::PlannedStopHurried) => {
                 (plan.stop_timeout.max(retry_timeout), true)
             }
@@ -213,7 +214,7 @@ impl TicketStateMachine {
             }
             // A stop during a restart gets the resource's full timeout. A cluster does not, because
             // it receives no lease renewals while it restarts.
-            RunGoal::Up if !plan.represents_site_cluster => {
+            RunGoal::Up if plan.kind != ResourceKind::SiteCluster => {
                 (plan.stop_timeout, plan.stop_timeout > budget)
             }
             _ => (urgent_timeout.max(retry_timeout), false),

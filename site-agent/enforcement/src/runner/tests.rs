@@ -26,7 +26,7 @@ fn plan_with_resources(names: &[&str]) -> TicketRunPlan {
         monitor_timeout: Duration::from_secs(1),
         monitor_interval: Some(Duration::from_secs(10)),
         max_restarts: 2,
-        represents_site_cluster: false,
+        kind: ResourceKind::Local,
     };
     TicketRunPlan {
         resources: names.iter().map(resource).collect(),
@@ -587,7 +587,7 @@ proptest! {
     fn random_schedules_preserve_invariants_and_converge(steps in schedule_strategy()) {
         let mut plan = plan_with_resources(&["a", "b", "c"]);
         plan.resources[1].stop_timeout = Duration::from_secs(100);
-        plan.resources[2].represents_site_cluster = true;
+        plan.resources[2].kind = ResourceKind::SiteCluster;
         let mut node = FakeNode::new(plan);
         let all_actions =
             [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];

@@ -1,4 +1,4 @@
-//! The scopes of the ticket model, and a common interface to the scopes of all three models.
+//! The scopes of the ticket model, and a common interface to the scopes of all models.
 
 use tierce_ticket::entry::RegrantCondition;
 
@@ -6,7 +6,7 @@ use crate::check::{self, ModelCheckReport, SearchOptions};
 use crate::mutant::Mutant;
 use crate::scope::{BudgetedAction, ClockRateCombinations, INITIAL_LOG_LEN, Scope, VoterChange};
 use crate::world::CoverageEvent;
-use crate::{copies, ledger};
+use crate::{copies, ledger, lending};
 
 /// A scope is a named set of bounds, such as the faults allowed, within which a model is explored
 /// completely.
@@ -17,6 +17,7 @@ pub enum AnyModelScope {
     Ledger(ledger::scope::Scope),
     /// A scope of the model for the copies of a ticket's data.
     Copies(copies::CopiesModel),
+    Lending(lending::LendingModel),
 }
 
 impl AnyModelScope {
@@ -28,7 +29,9 @@ impl AnyModelScope {
         };
         let tickets = tickets.into_iter().map(AnyModelScope::Tickets);
         let copies = copies::copy_scopes(large).into_iter().map(AnyModelScope::Copies);
-        tickets.chain(ledgers.into_iter().map(AnyModelScope::Ledger)).chain(copies).collect()
+        let ledgers = ledgers.into_iter().map(AnyModelScope::Ledger);
+        let lending = AnyModelScope::Lending(lending::LendingModel::new(large));
+        tickets.chain(ledgers).chain(copies).chain([lending]).collect()
     }
     /// Searches only the small scopes.
     pub fn find_by_name(name: &str) -> Option<Self> {
@@ -39,6 +42,7 @@ impl AnyModelScope {
             AnyModelScope::Tickets(scope) => scope.name,
             AnyModelScope::Ledger(scope) => scope.name,
             AnyModelScope::Copies(scope) => scope.name,
+            AnyModelScope::Lending(_) => lending::SCOPE_NAME,
         }
     }
     /// Stops at the first violation.
@@ -55,6 +59,12 @@ impl AnyModelScope {
             AnyModelScope::Copies(scope) => {
                 check::explore_state_space(scope.name, scope.clone(), options, copies::format_trace)
             }
+            AnyModelScope::Lending(model) => check::explore_state_space(
+                self.name(),
+                model.clone(),
+                options,
+                lending::format_trace,
+            ),
         }
     }
 }

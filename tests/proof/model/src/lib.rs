@@ -34,6 +34,7 @@ pub mod copies;
 pub mod decisions;
 pub mod digest;
 pub mod ledger;
+pub mod lending;
 pub mod liveness;
 pub mod log;
 pub mod member;

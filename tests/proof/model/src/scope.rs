@@ -232,6 +232,7 @@ impl Scope {
             min_move_interval: Duration::ZERO,
             required_attributes: BTreeMap::new(),
             stop_budget: units_to_duration(self.stop_budget),
+            is_lent: false,
         };
         let open = |index: usize| Op::OpenSession {
             site: member_name(index),

@@ -21,7 +21,7 @@ const DEPTH_FIRST: SearchOptions = SearchOptions { order: SearchOrder::Depth, ..
 
 #[test]
 fn quick_lease_scopes_have_no_violations() {
-    for name in ["lapse", "old-views", "restart", "restart-on-ledger"] {
+    for name in ["lapse", "old-views", "restart", "restart-on-ledger", "lending"] {
         let scope = AnyModelScope::find_by_name(name).expect("known scope");
         let report = scope.run_model_check(None, BREADTH_FIRST);
         println!("{}", report.format_summary());

@@ -19,6 +19,7 @@ use detector::{
     DETECTION_TIMEOUT, MutantDetection, MutantDetector, detect_with_model, detect_with_site_sim,
 };
 use tierce_enforcement::mutants::Bug as SiteBug;
+use tierce_lending::mutants::Bug as LendingBug;
 use tierce_model::catalog::AnyModelScope;
 use tierce_model::mutant::Mutant;
 use tierce_sim::rule_tests;
@@ -27,10 +28,11 @@ use tierce_ticket::mutants::Bug;
 /// The IDs of the rules and timing inequalities in docs/protocol.md, plus three containment rules
 /// (C3, C4, C6). The run fails if no mutant breaks one of them. Inequality I4 is omitted because
 /// `tierce-link` tests it.
-const RULES_REQUIRING_MUTANTS: [&str; 44] = [
+const RULES_REQUIRING_MUTANTS: [&str; 47] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
     "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "O4", "C3", "C4", "C6", "S3", "S1", "S4",
+    "L1", "L3", "L4",
 ];
 /// Selects the mutants that `--canary` runs, by their own name or by the name of their rule test.
 /// They are easy to detect, so a survivor means that the detectors are broken.
@@ -71,12 +73,15 @@ pub(crate) enum AnyMutant {
     ModelDriver(Mutant),
     /// A bug in how one machine starts and stops its resources, `tierce_enforcement`.
     Enforcement(SiteBug),
+    /// A bug in the rules for borrowers, `tierce_lending`.
+    Lending(LendingBug),
 }
 
 impl AnyMutant {
     fn all() -> Vec<Self> {
         let core = Bug::ALL.iter().map(|b| Self::Protocol(*b));
         let core = core.chain(SiteBug::ALL.iter().map(|b| Self::Enforcement(*b)));
+        let core = core.chain(LendingBug::ALL.iter().map(|b| Self::Lending(*b)));
         core.chain(Mutant::ALL.iter().map(|m| Self::ModelDriver(*m))).collect()
     }
 
@@ -84,6 +89,7 @@ impl AnyMutant {
         match self {
             Self::Protocol(b) => b.name(),
             Self::Enforcement(b) => b.name(),
+            Self::Lending(b) => b.name(),
             Self::ModelDriver(m) => m.cli_name(),
         }
     }
@@ -91,6 +97,7 @@ impl AnyMutant {
         match self {
             Self::Protocol(b) => b.rule(),
             Self::Enforcement(b) => b.rule(),
+            Self::Lending(b) => b.rule(),
             Self::ModelDriver(m) => m.rule(),
         }
     }
@@ -98,6 +105,7 @@ impl AnyMutant {
         match self {
             Self::Protocol(b) => b.description(),
             Self::Enforcement(b) => b.description(),
+            Self::Lending(b) => b.description(),
             Self::ModelDriver(m) => m.description(),
         }
     }
@@ -110,6 +118,7 @@ impl AnyMutant {
                 MutantDetector::RandomFaults => "simulator, random faults".to_owned(),
             },
             Self::Enforcement(_) => detector::SITE_SIM_DETECTOR_NAME.to_owned(),
+            Self::Lending(_) => format!("model, scope {}", tierce_model::lending::SCOPE_NAME),
             Self::ModelDriver(m) => format!("model, scope {}", m.scope()),
         }
     }
@@ -118,6 +127,13 @@ impl AnyMutant {
         match self {
             Self::Protocol(b) => assignments::detector_for(b).detect(b, DETECTION_TIMEOUT),
             Self::Enforcement(b) => detect_with_site_sim(b),
+            Self::Lending(b) => {
+                let scope = AnyModelScope::find_by_name(tierce_model::lending::SCOPE_NAME)?;
+                tierce_lending::mutants::activate(Some(b));
+                let found = detect_with_model(&scope, None, DETECTION_TIMEOUT);
+                tierce_lending::mutants::activate(None);
+                found
+            }
             Self::ModelDriver(m) => {
                 detect_with_model(&m.detecting_scope(), Some(m), DETECTION_TIMEOUT)
             }

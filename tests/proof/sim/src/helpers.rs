@@ -33,6 +33,7 @@ pub fn permissive_ticket_policy(mode: FailoverMode) -> TicketPolicy {
         min_move_interval: Duration::ZERO,
         required_attributes: BTreeMap::new(),
         stop_budget: Profile::MetroFast.timing().stop_budget,
+        is_lent: false,
     }
 }
 

@@ -194,6 +194,12 @@ impl ClusterBuilder {
     }
 
     /// Takes resource agents from `{dir}/ocf`, instead of the system's.
+    pub fn with_api(self, port: Option<u16>) -> Self {
+        port.into_iter()
+            .fold(self, |this, port| this.with_setting("api", format!("0.0.0.0:{port}")))
+    }
+
+    #[must_use]
     pub fn private_ocf_root(self) -> Self {
         self.with_setting("ocf-root", "{dir}/ocf")
     }

@@ -110,6 +110,10 @@ pub struct MultiNodeOptions {
     pub network_seed: u64,
     /// If set, all members start with the binaries in this directory.
     pub previous_release_dir: Option<PathBuf>,
+    /// Further tables for the file of each node, such as a ticket.
+    pub extra_toml: String,
+    /// The port of each site's HTTP API.
+    pub api_port: Option<u16>,
 }
 
 impl MultiNodeOptions {
@@ -128,7 +132,9 @@ impl MultiNodeOptions {
             .with_setting("control", "/run/tierce/agent.sock")
             .token_ms((!self.uses_profile_token).then_some(600))
             .fence_agent_dir(self.has_two_nodes.then_some("{dir}/{machine}/programs"))
-            .two_node(self.ignores_arbitrator);
+            .two_node(self.ignores_arbitrator)
+            .with_api(self.api_port)
+            .append_toml(&self.extra_toml);
         let node = |n: usize| Node {
             name: BmcCluster::node_name(n),
             id: n + 1,

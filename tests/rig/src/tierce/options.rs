@@ -102,6 +102,8 @@ pub struct TwoSiteOptions {
     pub network_seed: u64,
     /// Further tables for the file of each site, such as a ticket.
     pub extra_toml: String,
+    /// The port of each site's HTTP API.
+    pub api_port: Option<u16>,
 }
 
 impl TwoSiteOptions {
@@ -120,6 +122,7 @@ impl TwoSiteOptions {
             has_outsider_host: false,
             network_seed: seed,
             extra_toml: String::new(),
+            api_port: None,
         }
     }
 
@@ -156,7 +159,7 @@ impl TwoSiteOptions {
                 &params,
             ));
         }
-        builder = builder.append_toml(&self.extra_toml);
+        builder = builder.with_api(self.api_port).append_toml(&self.extra_toml);
         (0..self.resourceless_ticket_count).fold(builder, |partial, n| {
             partial.ticket(&TicketBuilder::automatic(&Self::resourceless_ticket_name(n)))
         })

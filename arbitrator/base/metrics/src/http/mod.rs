@@ -4,8 +4,10 @@
 //! request, with one deadline for the request and one for the response. At the connection limit,
 //! the oldest connection that has sent no request is closed, but not before it is `EVICTION_GRACE`
 //! old. So a real request gets through a flood of idle connections. The module `request` decides
-//! which requests and host names are allowed.
+//! which requests and host names are allowed. The module `api` adds TLS and request bodies, and
+//! lets known clients keep their connections.
 
+mod api;
 mod request;
 
 use std::collections::VecDeque;
@@ -14,7 +16,8 @@ use std::io;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -29,6 +32,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub use api::{ApiRequest, serve_api};
+pub use hyper::Method;
 pub use request::Request;
 
 const MAX_CONNECTIONS: usize = 128;
@@ -82,6 +87,10 @@ impl HttpResponse {
 
     pub fn plain_text(status: u16, text: impl Into<Vec<u8>>) -> Self {
         Self { status, ..Self::ok("text/plain; charset=utf-8", text) }
+    }
+
+    pub fn no_content() -> Self {
+        Self { status: 204, headers: Vec::new(), body: Body::Buffered(Vec::new()) }
     }
 
     pub fn not_found() -> Self {
@@ -177,8 +186,10 @@ where
     let (mut caller, result) = oneshot::channel();
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         let serving = async {
+            let listener = TcpListener::from_std(listener)?;
+            let serve = |stream, connection| server.clone().serve_connection(stream, connection);
             tokio::select! {
-                result = server.accept_loop(listener) => result,
+                never = accept_loop(listener, serve) => match never {},
                 () = caller.closed() => Ok(()),
             }
         };
@@ -201,24 +212,72 @@ impl Drop for ListenerShutdownGuard {
     }
 }
 
-struct Connection {
-    accepted_at: Instant,
+/// A client's connection. It has one of the server's slots, which anybody can compete for.
+#[derive(Debug)]
+pub struct Connection {
     last_activity: LastActivity,
-    task: AbortHandle,
+    slot: Mutex<Option<OwnedSemaphorePermit>>,
+    is_kept_open: AtomicBool,
 }
 
 impl Connection {
+    /// Allows further requests on this connection, and moves it from the server's slot to one of
+    /// `slots`. Returns false if it has not moved before, and none of those is free.
+    pub fn keep_open(&self, slots: &Arc<Semaphore>) -> bool {
+        if !self.is_kept_open()
+            && let Ok(slot) = slots.clone().try_acquire_owned()
+        {
+            *self.slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(slot);
+            self.is_kept_open.store(true, Ordering::Relaxed);
+        }
+        self.is_kept_open()
+    }
+
+    fn is_kept_open(&self) -> bool {
+        self.is_kept_open.load(Ordering::Relaxed)
+    }
+
     fn awaits_request(&self) -> bool {
         self.last_activity.borrow().is_none()
+    }
+
+    fn record_activity(&self) {
+        self.last_activity.send_replace(Some(Instant::now()));
+    }
+
+    /// Drops `serving` when the client has used up its time.
+    async fn enforce_timeouts(&self, serving: impl Future<Output = ()>) {
+        let (mut serving, mut deadline) = (pin!(serving), Instant::now() + REQUEST_TIMEOUT);
+        while timeout_at(deadline, &mut serving).await.is_err() {
+            match *self.last_activity.borrow() {
+                Some(last) if last + RESPONSE_TIMEOUT > deadline => {
+                    deadline = last + RESPONSE_TIMEOUT;
+                }
+                _ => return,
+            }
+        }
+    }
+}
+
+/// A connection that may be closed to make room, as long as it has sent no request.
+struct EvictionCandidate {
+    accepted_at: Instant,
+    connection: Weak<Connection>,
+    task: AbortHandle,
+}
+
+impl EvictionCandidate {
+    fn awaits_request(&self) -> bool {
+        self.connection.upgrade().is_some_and(|connection| connection.awaits_request())
     }
 }
 
 /// Waits for a free slot. Closes the oldest connection without a request if that is necessary.
 async fn acquire_connection_slot(
     slots: &Arc<Semaphore>,
-    connections: &VecDeque<Connection>,
+    candidates: &VecDeque<EvictionCandidate>,
 ) -> Option<OwnedSemaphorePermit> {
-    for oldest in connections.iter().filter(|connection| connection.awaits_request()) {
+    for oldest in candidates.iter().filter(|candidate| candidate.awaits_request()) {
         if let Ok(slot) =
             timeout_at(oldest.accepted_at + EVICTION_GRACE, slots.clone().acquire_owned()).await
         {
@@ -232,6 +291,34 @@ async fn acquire_connection_slot(
     slots.clone().acquire_owned().await.ok()
 }
 
+async fn accept_loop<S>(
+    listener: TcpListener,
+    serve: impl Fn(TcpStream, Arc<Connection>) -> S,
+) -> Infallible
+where
+    S: Future<Output = ()> + Send + 'static,
+{
+    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut candidates = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // No descriptor is free, or the client has gone already.
+            sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        candidates.retain(EvictionCandidate::awaits_request);
+        let connection = Arc::new(Connection {
+            last_activity: LastActivity::new(None),
+            slot: Mutex::new(acquire_connection_slot(&slots, &candidates).await),
+            is_kept_open: AtomicBool::new(false),
+        });
+        let (serving, weak) = (serve(stream, connection.clone()), Arc::downgrade(&connection));
+        let task = tokio::spawn(async move { connection.enforce_timeouts(serving).await });
+        let (accepted_at, task) = (Instant::now(), task.abort_handle());
+        candidates.push_back(EvictionCandidate { accepted_at, connection: weak, task });
+    }
+}
+
 struct HttpServer<F> {
     allowed_hosts: Vec<String>,
     request_handler: F,
@@ -243,34 +330,11 @@ where
     F: Fn(Request) -> A + Send + Sync + 'static,
     A: Future<Output = HttpResponse> + Send + 'static,
 {
-    async fn accept_loop(self: Arc<Self>, listener: std::net::TcpListener) -> io::Result<()> {
-        let listener = TcpListener::from_std(listener)?;
-        let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        let mut connections = VecDeque::<Connection>::new();
-        loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                // No descriptor is free, or the client has gone already.
-                sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            };
-            connections.retain(|connection| !connection.task.is_finished());
-            let slot = acquire_connection_slot(&slots, &connections).await;
-            let last_activity = LastActivity::new(None);
-            let serving = self.clone().serve_connection(stream, last_activity.clone());
-            let task = tokio::spawn(async move {
-                serving.await;
-                drop(slot);
-            });
-            let (accepted_at, task) = (Instant::now(), task.abort_handle());
-            connections.push_back(Connection { accepted_at, last_activity, task });
-        }
-    }
-
     /// Answers one request. A client's errors are not logged, because anybody can cause them.
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream, last_activity: LastActivity) {
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream, connection: Arc<Connection>) {
         let Ok(local) = stream.local_addr() else { return };
         let service = service_fn(|request: hyper::Request<Incoming>| async {
-            last_activity.send_replace(Some(Instant::now()));
+            connection.record_activity();
             let (head, _) = request.into_parts();
             let response = match request::validate_request(&head, local.ip(), &self.allowed_hosts) {
                 Ok(request) => {
@@ -279,23 +343,14 @@ where
                 }
                 Err(refusal) => refusal,
             };
-            response.into_hyper_response(&last_activity)
+            response.into_hyper_response(&connection.last_activity)
         });
         let mut http = http1::Builder::new();
         http.keep_alive(false)
             .half_close(true)
             .title_case_headers(true)
             .max_buf_size(MAX_REQUEST_BYTES);
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-        let mut deadline = Instant::now() + REQUEST_TIMEOUT;
-        while timeout_at(deadline, &mut connection).await.is_err() {
-            match *last_activity.borrow() {
-                Some(last) if last + RESPONSE_TIMEOUT > deadline => {
-                    deadline = last + RESPONSE_TIMEOUT;
-                }
-                _ => return,
-            }
-        }
+        let _ = http.serve_connection(TokioIo::new(stream), service).await;
     }
 }
 

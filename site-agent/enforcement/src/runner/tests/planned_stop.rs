@@ -8,8 +8,8 @@ const STOP_BUDGET: Duration = Duration::from_millis(300);
 /// Two resources run under term 7. The stop of the second blocks until the test finishes it.
 fn node_with_blocking_stop(is_cluster: bool) -> FakeNode {
     let mut plan = plan_with_resources(&["a", "b"]);
-    (plan.resources[1].stop_timeout, plan.resources[1].represents_site_cluster) =
-        (DEFAULT_STOP_TIMEOUT, is_cluster);
+    let kind = if is_cluster { ResourceKind::SiteCluster } else { ResourceKind::Local };
+    (plan.resources[1].stop_timeout, plan.resources[1].kind) = (DEFAULT_STOP_TIMEOUT, kind);
     let mut node = FakeNode::new_stopped(plan);
     node.request_run(7);
     node.blocking_actions = vec![(1, Action::Stop), (1, Action::Drain)];

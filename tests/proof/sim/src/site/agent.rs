@@ -7,8 +7,8 @@ use std::time::Duration;
 use tierce_enforcement::lease::Lease;
 use tierce_enforcement::limits::DEFAULT_STOP_TIMEOUT;
 use tierce_enforcement::runner::{
-    Effect, Input, LifecycleEvent, ResourceActionResult, ResourceRunPlan, RunPhase, TicketRunPlan,
-    TicketStateMachine,
+    Effect, Input, LifecycleEvent, ResourceActionResult, ResourceKind, ResourceRunPlan, RunPhase,
+    TicketRunPlan, TicketStateMachine,
 };
 use tierce_guard::core as guard;
 use tierce_ticket::ids::Term;
@@ -65,7 +65,7 @@ impl Agent {
             monitor_timeout: ms(20_000),
             monitor_interval: Some(ms(2_000)),
             max_restarts: 3,
-            represents_site_cluster: false,
+            kind: ResourceKind::Local,
         };
         let plan = TicketRunPlan {
             resources: (0..host.resources.len()).map(resource_plan).collect(),

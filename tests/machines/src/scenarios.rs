@@ -67,6 +67,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("mariadb", &["docs/mariadb.md"]),
     ("data-setup-nodes", &["tests/machines/pages/data-setup-nodes.md"]),
     ("data-nodes", &["docs/data-nodes.md"]),
+    ("run", &["docs/run.md", "docs/http-api.md", "tests/machines/pages/run-after.md"]),
     ("slow-stops", &["tests/machines/pages/slow-stops.md"]),
     ("node-stops", &["tests/machines/pages/node-stops.md"]),
     ("node-muting", &["tests/machines/pages/node-muting.md"]),

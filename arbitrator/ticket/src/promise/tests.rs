@@ -268,6 +268,22 @@ fn early_fence_vote_panics() {
 }
 
 #[test]
+fn device_proof_does_not_skip_timer_of_a_session_that_lends() {
+    let mut fixture = VoterFixture::new();
+    let session = fixture.open_session("paris");
+    fixture.grant_new_ticket(session);
+    let name = format!("t{}", session.0).parse().unwrap();
+    fixture.apply_op(Op::SetTicket {
+        name,
+        policy: TicketPolicy { is_lent: true, ..default_policy() },
+    });
+    fixture.renew(at_secs(20), session, MAX_PROMISE);
+    let may_fence =
+        |now| fixture.voter.may_fence(now, FenceTarget::Session(session), true, &fixture.registry);
+    assert!(!may_fence(at_secs(29)) && may_fence(at_secs(30)));
+}
+
+#[test]
 fn device_proof_skips_timer_and_is_recorded_in_vote() {
     let mut fixture = VoterFixture::new();
     let (session, other) = (fixture.open_session("paris"), fixture.open_session("rome"));

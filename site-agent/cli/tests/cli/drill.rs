@@ -18,6 +18,8 @@ use super::support::{CommandOutput, run_tierce, run_tierce_at};
 
 /// The resource is a marker file per site. Its stop takes 150 ms while the file `slow` exists.
 const TICKET_CONFIG: &str = r#"
+accept-differences = ["ticket.web.resource.flag.state"]
+
 [[ticket]]
 name = "web"
 mode = "manual"

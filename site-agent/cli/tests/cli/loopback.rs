@@ -68,7 +68,12 @@ impl LoopbackCluster {
         let path = |name: &str| dir.path().join(name);
         let addresses = free_loopback_addresses(3).unwrap();
         let ports = [0, 1, 2].map(|n| addresses[n].port());
-        let builder = ClusterBuilder::new("shop", "metro-fast")
+        // Top-level keys must come before the builder's own tables.
+        let (keys, tickets) = tickets.split_at(tickets.find("[[").unwrap_or(0));
+        let builder = (toml::from_str::<toml::Table>(keys).unwrap().into_iter())
+            .fold(ClusterBuilder::new("shop", "metro-fast"), |builder, (key, value)| {
+                builder.with_setting(&key, value)
+            })
             .placement(DaemonPlacement::Loopback, dir.path())
             .standard_members(&addresses[..member_count])
             .ca_sites(&SITES)

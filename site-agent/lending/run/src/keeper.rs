@@ -28,7 +28,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::time::ClockId;
-use nix::unistd::{ForkResult, Pid, fork, getegid, geteuid, getpid, pipe2, setpgid};
+use nix::unistd::{ForkResult, Pid, fork, getegid, geteuid, getpid, getppid, pipe2, setpgid};
 use tierce_ticket::time::HolderTime;
 
 use crate::error::{CANNOT_EXECUTE, NO_SUCH_PROGRAM, USAGE};
@@ -140,6 +140,8 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
     };
     set_timer(&mut timer, kill_at)?;
 
+    // The first process of a container has another way to contain the command.
+    let requires_own_proc = getppid() == Pid::from_raw(1);
     if containment == Containment::Namespace {
         enter_namespaces()?;
     }
@@ -150,6 +152,10 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
         std::mem::forget(timer); // a child inherits no timer
         drop((instructions, lifeline_writer, signal_writer));
         bind_to_keeper(containment, &lifeline)?;
+        if containment == Containment::Namespace {
+            // The kernel refuses this if parts of the old /proc are hidden, as in a hardened unit.
+            mount_proc().or_else(|errno| if requires_own_proc { Err(errno) } else { Ok(()) })?;
+        }
         return reap(containment, &signals.into(), &child_exits, command);
     };
     let mut signal_writer = File::from(signal_writer);
@@ -193,6 +199,13 @@ fn enter_namespaces() -> io::Result<()> {
     }
 }
 
+fn mount_proc() -> nix::Result<()> {
+    let none = None::<&str>;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(Some("proc"), "/proc", Some("proc"), flags, none)
+}
+
 fn has_capabilities() -> io::Result<bool> {
     let status = fs::read_to_string("/proc/self/status")?;
     let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
@@ -202,13 +215,7 @@ fn has_capabilities() -> io::Result<bool> {
 /// Makes the kernel kill this process and its descendants when the keeper ends.
 fn bind_to_keeper(containment: Containment, lifeline: &OwnedFd) -> io::Result<()> {
     match containment {
-        Containment::Namespace => {
-            set_pdeathsig(Signal::SIGKILL)?;
-            let none = None::<&str>;
-            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
-            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-            mount(Some("proc"), "/proc", Some("proc"), flags, none)?;
-        }
+        Containment::Namespace => set_pdeathsig(Signal::SIGKILL)?,
         Containment::Group => {
             setpgid(Pid::from_raw(0), Pid::from_raw(0))?;
             set_child_subreaper(true)?;

@@ -584,6 +584,17 @@ fn early_fencing_takes_over_before_promises_expire() {
 }
 
 #[test]
+fn lent_ticket_waits_for_the_promises_despite_early_fencing() {
+    let mut w = World::with_running_ticket(1, 2, 1, FailoverMode::Auto);
+    let lent = TicketPolicy { is_lent: true, ..permissive_ticket_policy(FailoverMode::Auto) };
+    w.execute_command_ok(0, Command::SetTicket { name: ticket_name("web"), policy: lent });
+    w.install_fence_devices(PowerOffPolicy::Early);
+    w.isolate_node(0);
+    assert!(w.run_until(3_000, |w| w.site_running_ticket(WEB_TICKET) == Some("b")));
+    assert!(!w.log.contains("switched off"), "{}", log_tail(&w.log));
+}
+
+#[test]
 fn site_reachable_by_arbitrator_is_not_fenced() {
     let mut w = World::with_running_ticket(17, 2, 1, FailoverMode::Auto);
     w.install_fence_devices(PowerOffPolicy::Early);

@@ -149,3 +149,22 @@ fn repeatedly_failing_stop_reports_latest_error() {
     node.advance_ms(200);
     assert_eq!(node.machine.failure_reason(), Some("a does not stop: denied"));
 }
+
+#[test]
+fn only_a_planned_stop_waits_for_borrowers() {
+    let mut plan = plan_with_resources(&["a", "b"]);
+    plan.resources[1].kind = ResourceKind::Borrowers;
+    let mut node = FakeNode::new_stopped(plan);
+    node.request_run(7);
+    node.blocking_actions = vec![(1, Action::Stop)];
+    node.effect_log.clear();
+    node.request_planned_stop(7);
+    renew_for_a_minute(&mut node);
+    assert_eq!(node.take_effect_log(), "shut, stop b");
+    node.advance_ms(4_000);
+    assert_eq!(node.take_effect_log(), "stop a");
+    assert_eq!(node.machine.phase(), RunPhase::Stopping);
+    node.finish_action(1);
+    node.drain_effects();
+    assert_eq!(node.machine.phase(), RunPhase::Stopped);
+}

@@ -59,7 +59,7 @@ pub(crate) fn generate_man_pages(
     Ok(Exit::Ok)
 }
 
-/// The clap definitions of the agent, the arbitrator and the lab, in that order.
+/// The clap definitions of the agent, the arbitrator, the lab and `tierce-run`, in that order.
 pub(crate) fn other_program_cli_definitions() -> [Command; 4] {
     let about = "Runs a network of real routers, name servers and sites on this machine";
     let lab = LabCommand::augment_subcommands(Command::new("lab")).about(about);

@@ -41,6 +41,7 @@ impl Config {
         let site = self.members.iter().filter(|member| member.name == self.site);
         let hosts =
             site.flat_map(|site| &site.addresses).filter_map(|a| Some(a.rsplit_once(':')?.0));
+        let hosts = hosts.filter(|host| api.is_ipv6() || !host.starts_with('['));
         hosts.map(|host| format!("{host}:{}", api.port())).collect()
     }
 }
@@ -57,10 +58,16 @@ impl ConfigChecker {
             "this is a service address, which moves with its ticket"
         } else if config.cluster.is_some() && !api.ip().is_unspecified() {
             "any node may come to act for the site, and must then be reached"
+        } else if config.api_client_addresses().is_empty() {
+            "this site has no address of that family"
         } else {
             return;
         };
-        self.report_error("api", problem, "write api = \"0.0.0.0:9935\", or another free port");
+        self.report_error(
+            "api",
+            problem,
+            "write api = \"0.0.0.0:9935\", or \"[::]:9935\" for IPv6",
+        );
     }
 
     pub(crate) fn check_lending(&mut self, config: &Config, ticket: &TicketConfig, location: &str) {
@@ -153,7 +160,11 @@ mod tests {
 
     #[test]
     fn borrowers_get_each_address_of_the_site() {
-        assert_eq!(config(API, "").api_client_addresses(), ["10.0.0.1:9935", "[fd00::1]:9935"]);
+        assert_eq!(config(API, "").api_client_addresses(), ["10.0.0.1:9935"]);
+        assert_eq!(
+            config("api = '[::]:1'", "").api_client_addresses(),
+            ["10.0.0.1:1", "[fd00::1]:1"]
+        );
         assert_eq!(config("api = '127.0.0.1:1'", "").api_client_addresses(), ["127.0.0.1:1"]);
     }
 }

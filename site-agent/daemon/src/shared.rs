@@ -106,8 +106,8 @@ pub(crate) struct AgentState {
     pub(crate) node_last_seen: BTreeMap<String, Instant>,
     pub(crate) alarms: VecDeque<AlarmView>,
     pub(crate) ticket_names: BTreeMap<TicketId, String>,
-    /// An event has added an entry to `ticket_names` that the runner has not received yet.
-    has_unsent_ticket_names: bool,
+    /// The runner may lack an entry of `ticket_names`.
+    pub(crate) has_unsent_ticket_names: bool,
     pub(crate) ticket_failures: BTreeMap<TicketId, TicketFailure>,
     pub(crate) start_stop_stats: BTreeMap<TicketId, StartStopStats>,
     pub(crate) last_handovers: BTreeMap<TicketId, LastHandover>,
@@ -164,7 +164,7 @@ pub(crate) struct AgentContext {
     config: SharedConfig,
     pub(crate) config_path: PathBuf,
     pub(crate) member_name: MemberName,
-    /// Set when the API first sees a session of this agent. Older grants are inherited.
+    /// The first session of this agent. Older grants are inherited.
     pub(crate) first_session: Arc<std::sync::OnceLock<SessionId>>,
     pub(crate) host: Host,
     pub(crate) member: MemberHandle,

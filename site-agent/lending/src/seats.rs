@@ -81,15 +81,15 @@ struct Seat {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SeatTable {
     admission: Admission,
-    seat_count: usize,
+    max_seats: usize,
     seats: BTreeMap<BorrowerId, Seat>,
     returned: VecDeque<BorrowerId>,
 }
 
 impl SeatTable {
-    /// Admits up to `seat_count` borrowers from now on.
-    pub fn open(&mut self, seat_count: u32) {
-        (self.admission, self.seat_count) = (Admission::Open, seat_count as usize);
+    /// Admits up to `max_seats` borrowers from now on.
+    pub fn open(&mut self, max_seats: u32) {
+        (self.admission, self.max_seats) = (Admission::Open, max_seats as usize);
     }
 
     /// Orders all borrowers to stop. No loan is extended beyond `finish_by`, or beyond the time of
@@ -138,7 +138,7 @@ impl SeatTable {
         if context.may_have_inherited_borrowers() && !is_active(Bug::InheritedSeatsReused) {
             return Err(SeatRefusal::Inherited);
         }
-        let is_full = self.taken_seats(context.now).count() >= self.seat_count;
+        let is_full = self.taken_seats(context.now).count() >= self.max_seats;
         if is_full && !is_active(Bug::SeatsUnbounded) { Err(SeatRefusal::Full) } else { Ok(offer) }
     }
 
@@ -213,7 +213,7 @@ impl SeatTable {
     }
 
     /// Frees the seat of a borrower that has confirmed its end. Returns false if it had none.
-    pub fn release(&mut self, borrower: &BorrowerId) -> bool {
+    pub fn return_seat(&mut self, borrower: &BorrowerId) -> bool {
         if self.returned.len() == MAX_REMEMBERED_RETURNS {
             self.returned.pop_front();
         }

@@ -46,10 +46,10 @@ fn seat_is_free_after_its_return_or_a_margin_after_the_kill() {
         table.acquire(&renewed_at(&timing, ms), &borrower(number), at(ms)).map(drop)
     };
     assert_eq!(acquire(&mut table, 1, 0), Ok(()), "a repeated request");
-    assert!(!table.release(&borrower(9)), "only its borrower returns a seat");
+    assert!(!table.return_seat(&borrower(9)), "only its borrower returns a seat");
     assert_eq!(acquire(&mut table, 2, 5_999), Err(SeatRefusal::Full));
     assert_eq!(acquire(&mut table, 2, 6_000), Ok(()));
-    assert!(table.release(&borrower(2)));
+    assert!(table.return_seat(&borrower(2)));
     assert_eq!(acquire(&mut table, 2, 6_000), Err(SeatRefusal::Lost), "an overtaken request");
     assert_eq!(acquire(&mut table, 3, 6_000), Ok(()));
 }
@@ -78,7 +78,7 @@ fn restarted_agent_only_renews_until_the_old_lease_has_ended() {
     assert!(table.renew(&context(0), &borrower(1), TERM, at(0)).is_ok());
     assert!(table.renew(&context(0), &borrower(2), Term(6), at(0)).is_err());
     table.open(2);
-    table.release(&borrower(1));
+    table.return_seat(&borrower(1));
     assert_eq!(table.renew(&context(1), &borrower(1), TERM, at(1)), Err(SeatRefusal::Lost));
     assert_eq!(table.free_seat(&context(5_999)), Err(SeatRefusal::Inherited));
     assert!(!table.is_vacant(&context(5_999)) && table.is_vacant(&context(6_000)));

@@ -105,7 +105,7 @@ fn borrower_outlives_a_change_of_the_acting_node() {
     }
     let mut rig = LendingRig::with_nodes("{}").unwrap();
     serve_at_first_site(&mut rig, Workload::Plain);
-    play_each_fault(&mut rig, &[BorrowerFault::RestartAgent]);
+    play_each_fault(&mut rig, &[BorrowerFault::StopAgent]);
     assert_eq!(rig.runs().len(), 1, "{}", rig.log_tails());
     move_to(&rig, 1);
     assert_eq!(rig.wait("the next command", LendingRig::running_borrower).unwrap(), 1);
@@ -295,4 +295,26 @@ fn api_matches_its_openapi_file() {
     let status = wait_for("its end", TIMEOUT * 4, || process.exit_status());
     println!("{}", fs::read_to_string(log).unwrap());
     assert!(status.success());
+}
+
+#[test]
+fn reload_changes_lending_only_while_the_ticket_is_free() {
+    let Some(mut rig) = start(LeasePreset::LAN, "{ on-demand = true }", "") else { return };
+    rig.grant(0).unwrap();
+    let paths = [0, 1].map(|site| machines(&mut rig).config_path(site));
+    let reload = |site: usize, from: &str, to: &str| {
+        fs::write(&paths[site], fs::read_to_string(&paths[site]).unwrap().replace(from, to))
+            .unwrap();
+        rig.call(site, &ControlOp::Reload).unwrap()
+    };
+    let refusal = reload(0, "\nlend =", "\n#lend =").unwrap_err();
+    assert!(refusal.error.contains("tickets revoke billing"), "{refusal:?}");
+
+    let revoke = ControlOp::Revoke { name: TICKET.into(), note: String::new(), wait_ms: 20_000 };
+    rig.call(0, &revoke).unwrap().unwrap();
+    (0..2).for_each(|site| drop(reload(site, "\nlend =", "\n#lend =").unwrap()));
+    rig.wait("113", |rig| (run_if_held(rig, 1, "true").0 == Some(113)).then_some(())).unwrap();
+    (0..2).for_each(|site| drop(reload(site, "\n#lend =", "\nlend =").unwrap()));
+    rig.grant(0).unwrap();
+    assert_eq!([0, 1].map(|site| run_if_held(&rig, site, "exit 3").0), [Some(3), Some(0)]);
 }

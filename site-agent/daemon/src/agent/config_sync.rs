@@ -189,6 +189,9 @@ impl Agent {
                 return Err(ReloadError::ResourceReassigned { resource, ticket: name });
             }
         }
+        if let Some(name) = self.shared.find_held_ticket_with_changed_lending(&old, &new).await {
+            return Err(ReloadError::LendingChanged(name));
+        }
         self.reject_unsafe_freeze_changes(&new, &runs).await?;
         let regression = |t: &TicketConfig| {
             let run = runs.get(&t.name).map(|run| (&run.protection_assessment, run.is_active()));
@@ -205,7 +208,6 @@ impl Agent {
             lender_options(&new, &shared.member, self.lease_timing, self.previous_lease_end)
                 .and_then(|options| lender.start(listener, options))
                 .map_err(api_error)?;
-            self.schedule_runner_sync();
         }
         let sent = self
             .shared
@@ -228,6 +230,9 @@ impl Agent {
         // Wait until the runner has applied the new settings. The runner gives commands priority
         // over a reconfiguration, so a later start could otherwise use the old settings.
         let runs = self.shared.runner.view().await.tickets;
+        // A ticket that had nothing to run here has no id in the runner yet.
+        self.shared.state().has_unsent_ticket_names = true;
+        self.schedule_runner_sync();
         self.freeze_policy_tickets = new.tickets_with_freeze_policy();
         let pending = tickets_with_old_settings(&runs);
         let endpoint_error = runs.into_values().find_map(|run| run.endpoint_reload_error);

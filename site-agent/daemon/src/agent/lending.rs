@@ -4,10 +4,10 @@ use std::io;
 use std::net::TcpListener;
 
 use tierce_config::Config;
-use tierce_lender::{ApiIdentity, Ledger, LedgerTicket, LenderOptions, Update};
+use tierce_lender::{ApiIdentity, LedgerTicket, LedgerView, LenderOptions, Update};
 use tierce_member::MemberHandle;
 use tierce_ticket::holder::Holder;
-use tierce_ticket::ids::TicketId;
+use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::registry::Ticket;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
@@ -47,9 +47,6 @@ pub(super) fn lender_options(
 
 impl AgentContext {
     pub(crate) async fn publish_ledger_to_lender(&self) {
-        if !self.runner.lender().is_started() {
-            return;
-        }
         let (lender, first_session) = (self.runner.lender().clone(), self.first_session.clone());
         // Sent from the member's task, so that an older state cannot overtake a newer one.
         let publish = self.member.inspect(move |member, _| {
@@ -59,30 +56,40 @@ impl AgentContext {
             if let Some(session) = member.holder().and_then(Holder::session) {
                 first_session.get_or_init(|| session);
             }
+            if !lender.is_started() {
+                return;
+            }
             let first_session = first_session.get();
             let entry = |ticket: &Ticket| LedgerTicket {
                 id: ticket.id,
                 is_lent: ticket.policy.is_lent,
                 is_inherited: ticket.holder().is_some_and(|grant| {
-                    grant.site == site && first_session.is_none_or(|s| grant.term.index().0 < s.0)
+                    grant.site == site && is_inherited(grant.term, first_session)
                 }),
                 tokens: (ticket.records.get(site).into_iter())
                     .flat_map(|record| record.credentials.values().copied())
                     .collect(),
             };
             let tickets = registry.tickets().map(|t| (t.name.to_string(), entry(t))).collect();
-            lender.update(Update::Ledger(Ledger { tickets, is_current: first_session.is_some() }));
+            lender.update(Update::Ledger(LedgerView {
+                tickets,
+                is_current: first_session.is_some(),
+            }));
         });
         publish.await;
     }
 
-    /// Waits until `previous_lease_end` if the ledger says that the ticket is lent. It covers an
-    /// agent that was restarted with a file without `lend`, and so knows no borrowers (L3).
-    pub(super) async fn outlast_unknown_borrowers(
+    /// Waits until `previous_lease_end` if an earlier agent may have lent this grant (L3). The
+    /// runner has done so already, unless this agent was started with a file without `lend`.
+    pub(super) async fn wait_for_inherited_borrowers(
         &self,
         ticket: TicketId,
+        term: Term,
         previous_lease_end: HolderTime,
     ) {
+        if now() >= previous_lease_end || !is_inherited(term, self.first_session.get()) {
+            return;
+        }
         let is_lent = self.member.inspect(move |member, _| {
             member.registry().and_then(|r| r.ticket(ticket)).is_some_and(|t| t.policy.is_lent)
         });
@@ -90,4 +97,30 @@ impl AgentContext {
             tokio::time::sleep(previous_lease_end.since(now())).await;
         }
     }
+
+    /// Returns a held ticket that `new` would begin or cease to lend.
+    pub(super) async fn find_held_ticket_with_changed_lending(
+        &self,
+        old: &Config,
+        new: &Config,
+    ) -> Option<String> {
+        let is_lent = |config: &Config, name| config.ticket(name).is_some_and(|t| t.lend.is_some());
+        let lending = [old, new].map(|config| config.tickets.iter().filter(|t| t.lend.is_some()));
+        let changes: Vec<_> = (lending.into_iter().flatten())
+            .filter(|ticket| is_lent(old, &ticket.name) != is_lent(new, &ticket.name))
+            .map(|ticket| (ticket.name.clone(), is_lent(new, &ticket.name)))
+            .collect();
+        let find = self.member.inspect(move |member, _| {
+            changes.into_iter().find_map(|(name, is_lent)| {
+                let ticket = member.registry()?.ticket_by_name(&name.parse().ok()?)?;
+                (ticket.holder().is_some() && ticket.policy.is_lent != is_lent).then_some(name)
+            })
+        });
+        find.await.flatten()
+    }
+}
+
+/// Both numbers are indexes of ledger entries.
+fn is_inherited(term: Term, first_session: Option<&SessionId>) -> bool {
+    first_session.is_none_or(|session| term.index().0 < session.0)
 }

@@ -218,13 +218,10 @@ impl Agent {
                     .last_stop_duration = Some(duration);
                 let name = self.shared.ticket_name(ticket);
                 let (shared, config) = (self.shared.clone(), self.shared.config());
-                let (configured, lease_end) = (config.ticket(&name), self.previous_lease_end);
-                let is_unaware = now() < lease_end && configured.is_none_or(|t| t.lend.is_none());
-                if is_unaware || configured.is_some_and(|t| t.data.is_some()) {
+                let lease_end = self.previous_lease_end;
+                if now() < lease_end || config.ticket(&name).is_some_and(|t| t.data.is_some()) {
                     tokio::spawn(async move {
-                        if is_unaware {
-                            shared.outlast_unknown_borrowers(ticket, lease_end).await;
-                        }
+                        shared.wait_for_inherited_borrowers(ticket, term, lease_end).await;
                         copies::release_after_catch_up(shared, ticket, term).await;
                     });
                 } else {
@@ -329,7 +326,11 @@ impl Agent {
                 let policies = registry.tickets().map(|t| {
                     (
                         t.id,
-                        TakeoverPolicy { mode: t.policy.mode, regrant_condition: t.policy.regrant },
+                        TakeoverPolicy {
+                            mode: t.policy.mode,
+                            regrant_condition: t.policy.regrant,
+                            is_lent: t.policy.is_lent,
+                        },
                     )
                 });
                 (collect_ticket_names(registry), RunnerCommand::SetPolicies(policies.collect()))

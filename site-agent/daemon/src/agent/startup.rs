@@ -286,7 +286,9 @@ pub(super) async fn start_agent(
     let timing = ledger_timing.await.flatten().unwrap_or(timing);
     options.timing = super::config_sync::runner_timing(timing, &config);
     options.guard_stop_command = stop_command;
-    let longest_lease = timing.promise.max(config.timing().promise);
+    // Loans from before a change to shorter lease times may still be out.
+    let longest_lease = member.inspect(|member, _| Some(member.promises()?.max_promise()));
+    let longest_lease = longest_lease.await.flatten().unwrap_or_default().max(timing.promise);
     let previous_lease_end = (now() + longest_lease).max(previous_deadline.unwrap_or_default());
     let api_error = || StartError::io("starting the API");
     if let Some(listener) = bind_api(&config).map_err(api_error())? {

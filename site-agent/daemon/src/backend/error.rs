@@ -87,6 +87,11 @@ pub(crate) enum ReloadError {
     )]
     DataStoreChanged(String),
     #[error(
+        "{0} is held, and the file adds or removes its `lend`; stop it first: {next}",
+        next = Tierce::TicketsRevoke(.0)
+    )]
+    LendingChanged(String),
+    #[error(
         "{resource} may run under {ticket}, and the file assigns it to another ticket; stop it \
          first: {}", Tierce::TicketsRevoke(.ticket)
     )]

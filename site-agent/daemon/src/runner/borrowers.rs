@@ -32,21 +32,6 @@ impl ManagedTicket {
         self.settings.lend().is_some_and(|lend| !lend.is_on_demand())
     }
 
-    /// Returns why a grant to this site would start nothing (L6).
-    pub(super) fn missing_borrower_reason(&self) -> Option<String> {
-        let SeatUsage { running, waiting, .. } = self.borrowers.usage;
-        (self.needs_borrower() && running + waiting == 0)
-            .then(|| format!("no borrower waits; start one: {}", Tierce::Run(&self.settings.name)))
-    }
-
-    pub(super) fn no_borrower_finding(&self) -> Option<Finding> {
-        (self.needs_borrower() && self.borrowers.usage.running == 0).then(|| {
-            let remedy =
-                remedy!("read its log, or start one: {}", Tierce::Run(&self.settings.name));
-            Finding::not_running("no borrower runs", remedy)
-        })
-    }
-
     pub(super) fn borrowers_view(&self) -> Option<BorrowersView> {
         let SeatUsage { running, waiting, .. } = self.borrowers.usage;
         Some(BorrowersView { seats: self.settings.lend()?.seats(), running, waiting })
@@ -62,6 +47,33 @@ impl ManagedTicket {
 }
 
 impl RunnerTask {
+    /// Returns why a grant to this site would start no borrower (L5, L6).
+    pub(super) fn lending_blocker(&self, entry: &ManagedTicket) -> Option<String> {
+        if let Some(Finding { text, remedy, .. }) = self.ledger_lacks_lend_finding(entry) {
+            return Some(format!("{text}; {remedy}"));
+        }
+        let SeatUsage { running, waiting, .. } = entry.borrowers.usage;
+        (entry.needs_borrower() && running + waiting == 0)
+            .then(|| format!("no borrower waits; start one: {}", Tierce::Run(&entry.settings.name)))
+    }
+
+    pub(super) fn no_borrower_finding(&self, entry: &ManagedTicket) -> Option<Finding> {
+        let is_missing = entry.needs_borrower() && entry.borrowers.usage.running == 0;
+        self.ledger_lacks_lend_finding(entry).or_else(|| {
+            let run = Tierce::Run(&entry.settings.name);
+            let remedy = remedy!("read its log, or start one: {run}");
+            is_missing.then(|| Finding::not_running("no borrower runs", remedy))
+        })
+    }
+
+    fn ledger_lacks_lend_finding(&self, entry: &ManagedTicket) -> Option<Finding> {
+        let policy = self.protection_inputs.ledger_policies.get(&entry.id?)?;
+        (entry.settings.lend().is_some() && !policy.is_lent).then(|| {
+            let remedy = Tierce::TicketsSet(&entry.settings.name);
+            Finding::not_running("agent.toml has `lend`, but the ledger does not", remedy)
+        })
+    }
+
     /// The API has to learn of a stop or a pinned deadline before it learns of the next renewal.
     pub(super) fn publish_run(&mut self, index: usize) {
         let entry = &mut self.tickets[index];
@@ -166,7 +178,7 @@ impl RunnerTask {
         let is_expected = entry.needs_borrower() && entry.has_open_seats() && !has_failed;
         let monitor = &mut entry.borrowers;
         monitor.has_timed_out &= has_failed;
-        if !is_expected || monitor.usage.has_stable_borrower {
+        if !is_expected || monitor.usage.has_stable_borrower || monitor.usage.are_seats_withheld {
             monitor.start_deadline = None;
             if monitor.usage.has_stable_borrower && std::mem::take(&mut monitor.has_timed_out) {
                 self.step_state_machine(now, index, Input::Retry);

@@ -514,6 +514,7 @@ impl RunnerTask {
             self.index_by_id.remove(&old); // the ticket was recreated under the same name
         }
         self.index_by_id.insert(id, index);
+        self.publish_run(index);
         Some(index)
     }
 

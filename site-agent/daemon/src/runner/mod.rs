@@ -95,6 +95,7 @@ use crate::routes::PreloadedBackends;
 pub struct TakeoverPolicy {
     pub mode: FailoverMode,
     pub regrant_condition: RegrantCondition,
+    pub is_lent: bool,
 }
 
 /// A command from the agent. Commands for one ticket run in order, and a newer one supersedes one

@@ -317,7 +317,7 @@ impl RunnerTask {
                 .site_monitor
                 .grant_refusal_reason(&entry.settings)
                 .or_else(|| self.assess_protection(entry).grant_refusal_reason())
-                .or_else(|| entry.missing_borrower_reason());
+                .or_else(|| self.lending_blocker(entry));
             if let Some(reason) =
                 entry.settings.plan.start_refusal_reason.as_ref().or(obstacle.as_ref())
             {
@@ -386,7 +386,7 @@ impl RunnerTask {
         let idle = self.site_monitor.not_running_finding(&entry.settings, entry.last_action_at);
         let is_running = entry.state_machine.phase() == RunPhase::Running;
         let idle = idle.filter(|_| is_running);
-        let no_borrower = entry.no_borrower_finding().filter(|_| is_running);
+        let no_borrower = self.no_borrower_finding(entry).filter(|_| is_running);
         let resource = |(tracked, component): (&TrackedResource, &ServiceComponent)| {
             let idle = match component {
                 ServiceComponent::ClusterResources(_) => idle.as_ref(),

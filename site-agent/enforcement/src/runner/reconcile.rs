@@ -56,6 +56,7 @@ impl TicketStateMachine {
         if !self.advance_resource_starts(now)
             || !self.ensure_endpoints_open(term)
             || self.is_goal_reached
+            || self.resources.iter().any(|resource| resource.state != ResourceRunState::Running)
         {
             return;
         }
@@ -63,8 +64,8 @@ impl TicketStateMachine {
         self.notify_agent(LifecycleEvent::Started { term, elapsed: now.since(self.goal_set_at) });
     }
 
-    /// Starts or restarts the resources one at a time. Returns `true` once all are running and the
-    /// endpoints may be opened.
+    /// Starts or restarts the resources one at a time. Returns `true` once the endpoints may be
+    /// opened. They wait for all resources, but not for a borrower, which may never come.
     fn advance_resource_starts(&mut self, now: HolderTime) -> bool {
         // Before any start, stop the resources that are marked for a restart, in reverse order.
         if let Some(index) =
@@ -81,14 +82,18 @@ impl TicketStateMachine {
         let may_start = !self.plan.requires_guard || self.is_guard_armed();
         for index in 0..self.resources.len() {
             let resource = &self.resources[index];
+            let is_optional = self.plan.resources[index].kind == ResourceKind::Borrowers;
             match resource.state {
                 ResourceRunState::Running => {}
+                _ if resource.in_flight.is_some() && is_optional => {}
                 _ if resource.in_flight.is_some() => return false,
                 ResourceRunState::Stopped | ResourceRunState::PartiallyRunning
                     if may_start && !self.has_lease_expired(now) =>
                 {
                     self.dispatch_action(now, index, Action::Start);
-                    return false;
+                    if !is_optional {
+                        return false;
+                    }
                 }
                 ResourceRunState::Failed => {
                     // A resource that failed under an earlier command must be stopped before it is

@@ -134,7 +134,8 @@ impl Connector {
 
 struct Endpoint {
     connector: Connector,
-    is_busy: bool,
+    /// When the newest request was started, while its answer is outstanding.
+    pending_since: Option<HolderTime>,
     next_request_at: HolderTime,
 }
 
@@ -189,7 +190,7 @@ impl Client {
                 lease_url: format!("https://{TLS_SERVER_NAME}/v1/tickets/{ticket}/lease"),
                 authorization: format!("Bearer {}", credential.token),
             };
-            Endpoint { connector, is_busy: false, next_request_at: HolderTime::default() }
+            Endpoint { connector, pending_since: None, next_request_at: HolderTime::default() }
         };
         if credential.addresses.is_empty() {
             return Err("it has no address".to_owned());
@@ -213,7 +214,7 @@ impl Client {
 
     fn abandon_requests(&mut self) {
         for endpoint in &mut self.endpoints {
-            (endpoint.is_busy, endpoint.next_request_at) = (false, HolderTime::default());
+            (endpoint.pending_since, endpoint.next_request_at) = (None, HolderTime::default());
         }
     }
 
@@ -224,19 +225,29 @@ impl Client {
         let mut next_poll_at = if is_overdue { now + pace.patience } else { self.overdue_at };
         let wait = if self.needs_prompt_answer { Duration::ZERO } else { pace.wait };
         for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
-            if endpoint.is_busy || index != self.preferred_endpoint && !is_overdue {
+            if index != self.preferred_endpoint && !is_overdue {
                 continue;
             }
+            // After a cut, a new connection is quicker than the retransmissions of the old one.
+            let is_late = |since: HolderTime| now >= since + pace.wait + pace.patience;
+            let wait = match endpoint.pending_since {
+                None => wait,
+                Some(since) if is_late(since) => Duration::ZERO,
+                Some(since) => {
+                    next_poll_at = next_poll_at.min(since + pace.wait + pace.patience);
+                    continue;
+                }
+            };
             if now >= endpoint.next_request_at {
                 let (borrower, wait_ms) = (self.borrower.clone(), wait.as_millis() as u64);
                 let request = LeaseRequest { borrower, term: self.term, wait_ms };
                 let (connector, events) = (endpoint.connector.clone(), self.events.clone());
                 let timeout = wait + pace.patience * 3;
                 let call = move || call(&connector, index, request, timeout, &events);
-                endpoint.is_busy = std::thread::Builder::new().spawn(call).is_ok();
+                endpoint.pending_since = std::thread::Builder::new().spawn(call).ok().map(|_| now);
                 endpoint.next_request_at = now + pace.retry;
             }
-            if !endpoint.is_busy {
+            if endpoint.pending_since.is_none() {
                 next_poll_at = next_poll_at.min(endpoint.next_request_at);
             }
         }
@@ -249,7 +260,7 @@ impl Client {
             return false;
         }
         let endpoint = &mut self.endpoints[response.endpoint];
-        endpoint.is_busy = false;
+        endpoint.pending_since.take_if(|since| *since <= response.sent_at);
         if !matches!(response.result, Err(CallError::NoAnswer(_))) {
             if std::mem::take(&mut self.needs_prompt_answer) && response.result.is_ok() {
                 endpoint.next_request_at = HolderTime::default();
@@ -263,7 +274,7 @@ impl Client {
         true
     }
 
-    /// Returns true if the last agent that was asked in earnest has answered in time.
+    /// Returns true if an agent has answered, and its next answer is not overdue.
     pub(crate) fn is_connected(&self) -> bool {
         now() < self.overdue_at
     }

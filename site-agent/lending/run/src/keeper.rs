@@ -140,7 +140,7 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
     };
     set_timer(&mut timer, kill_at)?;
 
-    // The first process of a container has another way to contain the command.
+    // In a container, a process group with the right /proc is as safe, and less surprising.
     let requires_own_proc = getppid() == Pid::from_raw(1);
     if containment == Containment::Namespace {
         enter_namespaces()?;

@@ -38,8 +38,8 @@ The command gets SIGTERM when the ticket moves or the lease runs low, and SIGKIL
 ends. Then the wait begins again. Each run has TIERCE_TICKET, TIERCE_SITE and TIERCE_TERM in its
 environment. If the command ends by itself or by your signal, its exit code is passed on.
 
-Exit codes of its own: 0 elsewhere (--if-held), 64 usage, 75 no free seat (--if-held), 78 invalid
-credential file, 102 no agent (--if-held), 105 no such ticket or file, 107 cannot contain the
+Exit codes of its own: 0 elsewhere (--if-held), 64 usage, 75 busy or not ready (--if-held), 78
+invalid credential, 102 no agent (--if-held), 105 no such ticket or file, 107 cannot contain the
 command, 113 refused, 126 cannot be run, 127 no such program.";
 
 /// Arguments of `tierce run`.

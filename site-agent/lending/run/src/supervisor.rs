@@ -254,7 +254,8 @@ impl Supervisor<'_> {
                     }
                 }
                 Some(Event::Signal { signal, is_from_terminal }) => {
-                    if !(is_from_terminal && run.shares_process_group()) {
+                    let is_repeat = is_stopping && signal == Signal::SIGTERM;
+                    if !(is_repeat || is_from_terminal && run.shares_process_group()) {
                         run.send_signal(signal);
                     }
                 }

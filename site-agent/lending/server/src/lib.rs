@@ -1,6 +1,6 @@
 //! The agent's HTTP API: the state of tickets for load balancers, and leases for borrowers.
 //!
-//! The API has threads of its own, at normal priority. The rest of the agent only sends it
+//! The API has a thread of its own, at normal priority. The rest of the agent only sends it
 //! messages and shares no lock with it, so no client can delay the site's lease.
 //!
 //! | module | what it does |
@@ -61,7 +61,7 @@ pub struct LedgerTicket {
 }
 
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct LedgerView {
     pub tickets: HashMap<String, LedgerTicket>,
     /// False until this agent has a session. The local ledger may be outdated until then.
     pub is_current: bool,
@@ -73,6 +73,8 @@ pub struct SeatUsage {
     pub waiting: u32,
     /// True if a borrower has run for [`LendSettings::stable_after`].
     pub has_stable_borrower: bool,
+    /// True while no seat is given out, because an earlier agent's borrowers may have it (L3).
+    pub are_seats_withheld: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -94,7 +96,7 @@ pub enum Update {
     /// No other node acts for the site before this time (R19).
     ActiveUntil(HolderTime),
     Run(TicketId, TicketRun),
-    Ledger(Ledger),
+    Ledger(LedgerView),
     /// `None` ends the lending of a ticket whose borrowers have stopped.
     Settings(String, Option<LendSettings>),
     /// Closes the port and all connections.

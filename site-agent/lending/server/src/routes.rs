@@ -160,7 +160,7 @@ impl Server {
         self.authorize(ticket, request)?;
         let borrower = query_parameter(request, "borrower").unwrap_or_default();
         let borrower: BorrowerId = borrower.parse().map_err(bad_request)?;
-        self.state().release(now(), ticket, &borrower);
+        self.state().return_seat(now(), ticket, &borrower);
         self.seat_changes.notify_one();
         Ok(HttpResponse::no_content())
     }

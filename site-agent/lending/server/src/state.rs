@@ -16,8 +16,8 @@ use tierce_ticket::timing::Timing;
 use tokio::sync::oneshot;
 
 use crate::{
-    BorrowerAction, Ledger, LendSettings, LenderOptions, Message, Occupancy, SeatUsage, TicketRun,
-    Update,
+    BorrowerAction, LedgerView, LendSettings, LenderOptions, Message, Occupancy, SeatUsage,
+    TicketRun, Update,
 };
 
 /// A borrower still counts as waiting for this long after its request has been answered, or after
@@ -39,7 +39,7 @@ struct SiteState {
     timing: Timing,
     active_until: HolderTime,
     previous_lease_end: HolderTime,
-    ledger: Ledger,
+    ledger: LedgerView,
     runs: HashMap<TicketId, TicketRun>,
 }
 
@@ -96,6 +96,10 @@ impl SiteState {
             (_, RunPhase::Stopped | RunPhase::Stopping | RunPhase::StopFailed) => {
                 (ErrorCode::NotHeld, format!("{site} does not run {ticket}"))
             }
+            _ if self.ledger.tickets.get(ticket).is_some_and(|entry| !entry.is_lent) => {
+                let next = Tierce::TicketsSet(&ticket);
+                (ErrorCode::NotReady, format!("the ledger lacks `lend`; at {site}: {next}"))
+            }
             (SeatRefusal::Inherited, _) | (_, RunPhase::Probing) => {
                 (ErrorCode::NotReady, format!("the agent of {site} has just started"))
             }
@@ -123,7 +127,7 @@ impl State {
             timing: options.timing,
             active_until: HolderTime::from_nanos(if options.is_elected { 0 } else { u64::MAX }),
             previous_lease_end: options.previous_lease_end,
-            ledger: Ledger::default(),
+            ledger: LedgerView::default(),
             runs: HashMap::new(),
         };
         Self { site, lent_tickets: HashMap::new() }
@@ -171,7 +175,7 @@ impl State {
             let had_free_seat = std::mem::replace(&mut lent.had_free_seat, has_free_seat);
             has_changed |= has_free_seat && !had_free_seat;
             // The report goes first, so that the runner never sees a start without a borrower.
-            has_changed |= lent.report_usage(now, name);
+            has_changed |= lent.report_usage(&context, name);
             lent.finish_action(&context, self.site.ledger.is_current);
         }
         has_changed
@@ -258,10 +262,10 @@ impl State {
         result.map_err(|refusal| self.site.explain_refusal(ticket, refusal))
     }
 
-    pub(crate) fn release(&mut self, now: HolderTime, ticket: &str, borrower: &BorrowerId) {
+    pub(crate) fn return_seat(&mut self, now: HolderTime, ticket: &str, borrower: &BorrowerId) {
         let Some(lent) = self.lent_tickets.get_mut(ticket) else { return };
         lent.waiters.remove(borrower);
-        if lent.seats.release(borrower) && !lent.settings.is_on_demand {
+        if lent.seats.return_seat(borrower) && !lent.settings.is_on_demand {
             lent.add_waiter(borrower, now);
         }
     }
@@ -286,14 +290,17 @@ impl LentTicket {
     }
 
     /// Returns true if the first borrower has started, or the last one has ended.
-    fn report_usage(&mut self, now: HolderTime, name: &str) -> bool {
+    fn report_usage(&mut self, context: &LendingContext<'_>, name: &str) -> bool {
+        let now = context.now;
         let usage = SeatUsage {
+            are_seats_withheld: context.may_have_inherited_borrowers(),
             running: self.seats.run_times(now).count() as u32,
             waiting: self.waiters.len() as u32,
             has_stable_borrower: self.seats.run_times(now).any(|t| t >= self.settings.stable_after),
         };
         let (last, reported_at) = self.last_report;
-        let essence = |u: SeatUsage| (u.running > 0, u.waiting > 0, u.has_stable_borrower);
+        let essence =
+            |u: SeatUsage| SeatUsage { running: u.running.min(1), waiting: u.waiting.min(1), ..u };
         if essence(usage) != essence(last)
             || usage != last && now.since(reported_at) >= USAGE_REPORT_INTERVAL
         {

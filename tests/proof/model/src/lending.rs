@@ -160,7 +160,7 @@ impl LendingModel {
             Action::EndAndReturnSeat(index) => {
                 state.borrowers[index].lease.take()?;
                 state.borrowers[index].has_confirmed_end = true;
-                state.seats.release(&borrower_id(index));
+                state.seats.return_seat(&borrower_id(index));
             }
         }
         for borrower in &mut state.borrowers {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
+use tierce_api::control::{ControlOp, RestartMode};
 
 use super::{Cluster, LendingRig, signal_all};
 use crate::error::Result;
@@ -23,12 +24,14 @@ pub enum BorrowerFault {
     /// At a site of nodes, this and the next two change the acting node.
     FreezeAgent,
     KillAgent,
+    StopAgent,
+    /// As in an upgrade.
     RestartAgent,
     Move,
 }
 
 impl BorrowerFault {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::CutSite,
         Self::KillWrapper,
         Self::FreezeWrapper,
@@ -37,6 +40,7 @@ impl BorrowerFault {
         Self::FreezeAllButCommand,
         Self::FreezeAgent,
         Self::KillAgent,
+        Self::StopAgent,
         Self::RestartAgent,
         Self::Move,
     ];
@@ -66,15 +70,20 @@ impl LendingRig {
             BorrowerFault::FreezeBorrower => (&processes[..], Signal::SIGSTOP),
             BorrowerFault::FreezeAgent => (&agent[..], Signal::SIGSTOP),
             BorrowerFault::KillAgent => (&agent[..], Signal::SIGKILL),
-            BorrowerFault::RestartAgent => (&agent[..], Signal::SIGTERM),
-            BorrowerFault::CutSite | BorrowerFault::Move => (&[][..], Signal::SIGCONT),
+            BorrowerFault::StopAgent => (&agent[..], Signal::SIGTERM),
+            BorrowerFault::CutSite | BorrowerFault::RestartAgent | BorrowerFault::Move => {
+                (&[][..], Signal::SIGCONT)
+            }
         };
         signal_all(targets, signal);
         self.set_site_isolated(site, fault == BorrowerFault::CutSite);
-        if let (BorrowerFault::RestartAgent, Cluster::Machines(rig)) = (fault, &mut self.cluster) {
+        if let (BorrowerFault::StopAgent, Cluster::Machines(rig)) = (fault, &mut self.cluster) {
             let _ = crate::poll_until(duration, || (!rig.is_daemon_running(site)).then_some(()));
             rig.kill_daemon(site);
             rig.start_daemon(site)?;
+        }
+        if fault == BorrowerFault::RestartAgent {
+            self.call(site, &ControlOp::Restart { mode: RestartMode::Exec });
         }
         if also_moves || fault == BorrowerFault::Move {
             self.move_to(other_site(site), Duration::from_millis(1));

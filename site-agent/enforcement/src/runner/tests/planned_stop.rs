@@ -168,3 +168,19 @@ fn only_a_planned_stop_waits_for_borrowers() {
     node.drain_effects();
     assert_eq!(node.machine.phase(), RunPhase::Stopped);
 }
+
+#[test]
+fn endpoints_stay_open_while_a_retry_waits_for_a_borrower() {
+    let mut plan = plan_with_resources(&["a", "b"]);
+    plan.resources[1].kind = ResourceKind::Borrowers;
+    let mut node = FakeNode::new_stopped(plan);
+    node.request_run(7);
+    node.blocking_actions = vec![(1, Action::Start)];
+    node.send_input(Input::AbandonStart("no borrower".to_owned()));
+    node.send_input(Input::Retry);
+    assert!(node.machine.needs_endpoint_renewals());
+    assert_eq!(node.machine.phase(), RunPhase::Starting);
+    node.finish_action(1);
+    node.drain_effects();
+    assert_eq!(node.machine.phase(), RunPhase::Running);
+}

@@ -161,6 +161,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         parts::run_machine_tests(cx, &["pages", "data-maintenance", "data-setup-nodes"])
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("kubernetes", "runs a Deployment under a ticket", run_kubernetes_test),
     soak_job("soak-postgresql"),
     soak_job("soak-patroni"),
     soak_job("soak-mariadb"),
@@ -323,6 +324,16 @@ fn with_postgresql_18(
     cx.run(parse_command("tests/postgresql-18.sh").arg(&dir))?;
     command.env("TIERCE_POSTGRESQL_BIN", dir.join("server/bin"));
     run(command.env("TIERCE_PGBACKREST", dir.join("pgbackrest/bin/pgbackrest")))
+}
+
+fn run_kubernetes_test(cx: &PartContext<'_>) -> Result<()> {
+    if !is_installed("micromamba") {
+        return cx.skip_or_fail_if_strict("micromamba", "install it; Debian has no kubelet");
+    }
+    let static_tierce_run = cx.capture_stdout(&mut parse_command("deploy/package static"))?;
+    let mut test = parse_command("tests/kubernetes/run.sh");
+    test.arg(cx.target_path("release")).arg(static_tierce_run);
+    cx.run(test.arg(cx.target_path("peers")).arg(cx.part_file_path("machines")))
 }
 
 const fn large_model_check_job(name: &'static str) -> Part {

@@ -105,7 +105,7 @@ enum PkiCommand {
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// Revoke a credential that this site has issued for this ticket.
-        #[arg(long, value_name = "TICKET", requires = "name", conflicts_with_all = ["ca", "serial"])]
+        #[arg(long, requires = "name", conflicts_with_all = ["ca", "serial"])]
         ticket: Option<String>,
     },
 }

@@ -24,6 +24,7 @@
 //! | `health` | this site's faults, as published to the other sites |
 //! | `comparison` | the keys in which the sites' configurations differ |
 //! | `authority` | joins and revocations |
+//! | `lending` | starts the HTTP API, and tells it what the ledger says |
 //! | `metrics` | Prometheus and health |
 //! | [`report`] | collects this machine's part of a diagnostic report |
 //! | `limits` | timeouts, intervals and size limits |
@@ -51,6 +52,7 @@ mod health;
 mod heap;
 mod history;
 mod keys;
+mod lending;
 pub mod limits;
 mod metrics;
 mod outage_timing;

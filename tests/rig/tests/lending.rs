@@ -318,3 +318,14 @@ fn reload_changes_lending_only_while_the_ticket_is_free() {
     rig.grant(0).unwrap();
     assert_eq!([0, 1].map(|site| run_if_held(&rig, site, "exit 3").0), [Some(3), Some(0)]);
 }
+
+#[test]
+fn daemon_in_a_container_ends_although_the_first_process_is_frozen() {
+    let Some(mut rig) = start(LeasePreset::THREE_SECONDS, "{}", "") else { return };
+    serve_at_first_site(&mut rig, Workload::DaemonInContainer);
+    nix::sys::signal::kill(rig.borrowers[0].processes()[1], Signal::SIGSTOP).unwrap();
+    move_to(&rig, 1);
+    rig.wait("the next command", |rig| rig.borrowers[1].witness.is_running().then_some(()))
+        .unwrap();
+    assert_eq!(rig.overlap_since(MonoTime(0)), Duration::ZERO);
+}

@@ -27,11 +27,11 @@ use tokio::time::timeout;
 
 use super::Agent;
 use super::config_loader::{find_unreachable_member, load_config};
-use super::lending::{bind_api, lender_options};
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
+use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::reload::{find_protection_regression, note_reload};
 use crate::report::build_redactor;

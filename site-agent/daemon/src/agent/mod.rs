@@ -16,7 +16,6 @@
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
 //! - `start_failure`, `outages` and `disk_stall`: hand over tickets that this site cannot serve.
-//! - `lending`: starts the HTTP API, and tells it what the ledger says.
 //! - `probes`: asks the services as a client would.
 //! - `headroom`: measures late renewals, stalls and lapses.
 //! - `health_publisher`: publishes faults to the other sites.
@@ -39,7 +38,6 @@ mod headroom;
 mod health_publisher;
 mod known_sites;
 mod ledger_events;
-mod lending;
 mod outages;
 mod probes;
 mod report_listener;
@@ -79,7 +77,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use self::event_queue::EventQueue;
-pub(crate) use self::lending::api_identity;
 use crate::backend::{AgentRole, SiteBackend};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, LEASE_TIMING_SYNC_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,

@@ -36,13 +36,13 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::lending::{bind_api, lender_options};
 use super::standby::Activation;
 use super::{Agent, SignalAction, SignalListener};
 use crate::authority::serve_invitations_and_joins;
 use crate::backend::SiteBackend;
 use crate::control::response::{error_view, exit_code};
 use crate::history::{History, HistoryError};
+use crate::lending::{bind_api, lender_options};
 use crate::limits::{
     DISK_SPACE_POLL_INTERVAL, MAX_PENDING_MAIN_LOOP_REQUESTS, SYSTEMD_START_TIMEOUT_EXTENSION,
 };

@@ -24,8 +24,9 @@ use crate::supervisor::Event;
 const MAX_RESPONSE_BYTES: u64 = 4_096;
 /// The agent closes a connection that has been idle for twice as long.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
-/// Without a return, the seat only takes longer to become free.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// One for each attempt. Without a return, a planned move waits for the rest of the lease.
+const RETURN_TIMEOUTS_SECS: [u64; 4] = [1, 2, 4, 8];
+const RETURN_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The most addresses that ureq takes for one name.
 const MAX_ADDRESSES_PER_NAME: usize = 16;
 
@@ -124,10 +125,10 @@ impl Connector {
         }
     }
 
-    fn delete(&self, borrower: &BorrowerId) -> bool {
+    fn delete(&self, borrower: &BorrowerId, timeout: Duration) -> bool {
         let delete = self.agent.delete(format!("{}?borrower={borrower}", self.lease_url));
         let delete = delete.header("Authorization", &self.authorization);
-        let response = delete.config().timeout_global(Some(RETURN_TIMEOUT)).build().call();
+        let response = delete.config().timeout_global(Some(timeout)).build().call();
         response.is_ok_and(|response| response.status().is_success())
     }
 }
@@ -290,8 +291,12 @@ impl Client {
             let (connector, borrower) = (endpoint.connector.clone(), borrower.clone());
             let confirm = confirm.clone();
             let _ = std::thread::Builder::new().spawn(move || {
-                if connector.delete(&borrower) {
-                    let _ = confirm.send(());
+                for timeout in RETURN_TIMEOUTS_SECS.map(Duration::from_secs) {
+                    if connector.delete(&borrower, timeout) {
+                        let _ = confirm.send(());
+                        return;
+                    }
+                    std::thread::sleep(RETURN_RETRY_DELAY);
                 }
             });
         }

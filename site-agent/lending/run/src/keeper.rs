@@ -37,6 +37,8 @@ use crate::now;
 pub(crate) const PROGRAM_NAME: &str = "tierce-keeper";
 /// How long processes may outlast a command that has ended by itself.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+/// How long before its timer the keeper kills all other processes of a container.
+const SWEEP_LEAD: Duration = Duration::from_millis(20);
 /// From fcntl(2). The libc crate lacks it.
 const F_SETSIG: libc::c_int = 10;
 
@@ -135,13 +137,12 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
     let child_exits = SignalFd::with_flags(&Signal::SIGCHLD.into(), child_exits)?;
     let on_expiry = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
     let mut timer = Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(on_expiry))?;
-    let Some(Instruction::KillAt(kill_at)) = Instruction::read(&instructions)? else {
+    let Some(Instruction::KillAt(mut kill_at)) = Instruction::read(&instructions)? else {
         return Err(Errno::EINVAL.into());
     };
     set_timer(&mut timer, kill_at)?;
 
-    // In a container, a process group with the right /proc is as safe, and less surprising.
-    let requires_own_proc = getppid() == Pid::from_raw(1);
+    let is_in_container = getppid() == Pid::from_raw(1);
     if containment == Containment::Namespace {
         enter_namespaces()?;
     }
@@ -154,18 +155,29 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
         bind_to_keeper(containment, &lifeline)?;
         if containment == Containment::Namespace {
             // The kernel refuses this if parts of the old /proc are hidden, as in a hardened unit.
-            mount_proc().or_else(|errno| if requires_own_proc { Err(errno) } else { Ok(()) })?;
+            // A container then uses a process group, and keeps its own /proc.
+            mount_proc().or_else(|errno| if is_in_container { Err(errno) } else { Ok(()) })?;
         }
         return reap(containment, &signals.into(), &child_exits, command);
     };
     let mut signal_writer = File::from(signal_writer);
+    let sweeps_container = is_in_container && containment == Containment::Group;
     let result = (|| loop {
-        wait_until_readable(&instructions, &child_exits, None)?;
+        let sweep_at = sweeps_container.then(|| kill_at.minus(SWEEP_LEAD));
+        wait_until_readable(&instructions, &child_exits, sweep_at)?;
         while let Some(instruction) = Instruction::read(&instructions)? {
             match instruction {
-                Instruction::KillAt(kill_at) => set_timer(&mut timer, kill_at)?,
+                Instruction::KillAt(time) => {
+                    kill_at = time;
+                    set_timer(&mut timer, kill_at)?;
+                }
                 Instruction::Signal(_) => _ = signal_writer.write_all(&instruction.encode()),
             }
+        }
+        if sweeps_container && now() + SWEEP_LEAD >= kill_at {
+            // A daemon may have left the group, and the supervisor may be frozen.
+            kill(Pid::from_raw(-1), Signal::SIGKILL)?;
+            kill(getpid(), Signal::SIGKILL)?;
         }
         // The reaper stays a zombie, so that nobody else gets the number of its group.
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;

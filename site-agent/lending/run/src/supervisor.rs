@@ -40,7 +40,7 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 const NOT_READY_TIMEOUT: Duration = Duration::from_secs(90);
 const MIN_RENEWAL_PATIENCE: Duration = Duration::from_millis(100);
 /// How long the exit waits for the agent to take the seat back.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(1);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) enum Event {

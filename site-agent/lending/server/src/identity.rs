@@ -46,7 +46,7 @@ impl ApiIdentity {
         self.certificate.pem()
     }
 
-    /// The ledger has only this keyed digest. So other members can neither use a token nor invent one.
+    /// The ledger has only this keyed digest, so other members cannot use or invent a token.
     pub fn token_digest(&self, ticket: &str, token: &str) -> TokenDigest {
         let mut bytes = [0; 32];
         let tag = hmac::sign(&self.token_key, format!("{ticket}\n{token}").as_bytes());

@@ -41,6 +41,8 @@ pub enum Workload {
     Plain,
     /// Forks twice, leaves its session, and ignores SIGTERM.
     Daemon,
+    /// The same, below a wrapper that is the first process of a container and has no namespace.
+    DaemonInContainer,
 }
 
 #[derive(Debug)]
@@ -214,10 +216,15 @@ impl LendingRig {
             let ttl = format!("--ttl={}", ETCD_LEASE.as_secs());
             command.args(["--endpoints", &etcd_url(), "lock", &ttl, TICKET]);
         }
+        if workload == Workload::DaemonInContainer {
+            let wrapper = std::mem::replace(&mut command, Command::new("unshare"));
+            command.args(["--pid", "--fork", "--mount-proc"]).arg(wrapper.get_program());
+            command.args(wrapper.get_args()).arg("--group-only");
+        }
         command.env("OCF_RESKEY_log", witness.log_path()).arg("--");
         match workload {
             Workload::Plain => command.arg(self.path("witness")).arg("serve"),
-            Workload::Daemon => command
+            Workload::Daemon | Workload::DaemonInContainer => command
                 .args(["sh", "-c", "trap '' TERM; (setsid \"$0\" serve &); exec sleep infinity"])
                 .arg(self.path("witness")),
         };

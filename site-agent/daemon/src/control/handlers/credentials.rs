@@ -7,8 +7,8 @@ use tierce_ticket::ids::{CredentialName, TicketName};
 use tierce_ticket::report::{TicketUpdate, TokenDigest};
 
 use super::{HandlerResult, RequestContext, ticket_not_found_error};
-use crate::agent::api_identity;
 use crate::control::response::{RequestError, error_view, exit_code};
+use crate::lending::api_identity;
 use crate::snapshot::EligibilityScope;
 
 fn refusal(code: u8, message: String, ticket: &TicketName, next: Remedy) -> RequestError {

@@ -20,7 +20,7 @@ pub(crate) fn api_identity(member: &MemberHandle) -> io::Result<ApiIdentity> {
 }
 
 /// Returns `None` if `config` has no API.
-pub(super) fn bind_api(config: &Config) -> io::Result<Option<TcpListener>> {
+pub(crate) fn bind_api(config: &Config) -> io::Result<Option<TcpListener>> {
     let Some(address) = config.api_address else { return Ok(None) };
     let listener = TcpListener::bind(address).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
@@ -30,7 +30,7 @@ pub(super) fn bind_api(config: &Config) -> io::Result<Option<TcpListener>> {
     Ok(Some(listener))
 }
 
-pub(super) fn lender_options(
+pub(crate) fn lender_options(
     config: &Config,
     member: &MemberHandle,
     timing: Timing,
@@ -81,7 +81,7 @@ impl AgentContext {
 
     /// Waits until `previous_lease_end` if an earlier agent may have lent this grant (L3). The
     /// runner has done so already, unless this agent was started with a file without `lend`.
-    pub(super) async fn wait_for_inherited_borrowers(
+    pub(crate) async fn wait_for_inherited_borrowers(
         &self,
         ticket: TicketId,
         term: Term,
@@ -99,7 +99,7 @@ impl AgentContext {
     }
 
     /// Returns a held ticket that `new` would begin or cease to lend.
-    pub(super) async fn find_held_ticket_with_changed_lending(
+    pub(crate) async fn find_held_ticket_with_changed_lending(
         &self,
         old: &Config,
         new: &Config,

@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
 # Builds the image for the pages that have a guest, unless it is up to date. It has podman and the
 # rig's kernel instead of the servers, because each guest copies its root to a disk.
+# PACKAGEs replace podman.
 #
-#   tests/machines/guest-image.sh DIR KERNEL_DIR
+#   tests/machines/guest-image.sh DIR KERNEL_DIR [PACKAGE..]
 set -euo pipefail
 
 here=$(dirname "$0") root=${1:?the folder of the image}/root kernel=${2:?the folder of the kernel}
 "$here/../guest.sh" "$kernel"
-"$here/image.sh" "$1" udev libpam-systemd podman crun socat
+packages=(libpam-systemd podman crun socat)
+if [ $# -gt 2 ]; then packages=("${@:3}"); fi
+"$here/image.sh" "$1" udev "${packages[@]}"
 cp -au "$kernel/lib/modules" "$root/usr/lib"
 cp -u "$kernel/vmlinux" "$root/boot"
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_ticket::data::{Certainty, Loss, Maintenance, ReplicationState, StoreHealth, Unit};
+use tierce_ticket::data::{
+    Certainty, LogAmount, Loss, Maintenance, ReplicationState, StoreHealth, Unit,
+};
 use tierce_ticket::ids::{CopyName, SessionId};
 
 use crate::states::CopyState;
@@ -26,7 +28,8 @@ pub struct CopyView {
     /// The writes that this copy has and the primary lacks.
     #[serde(rename = "own")]
     pub diverged_amount: Option<u64>,
-    /// The amount that a failover to this copy would lose now.
+    /// The amount that a failover to this copy would lose now. In the unit `time`, it is the Unix
+    /// time in seconds at which the loss begins, or 0 for no loss.
     pub loss: Option<u64>,
     #[serde(rename = "certainty")]
     pub loss_certainty: Option<Certainty>,
@@ -37,7 +40,21 @@ pub struct CopyView {
 impl CopyView {
     /// `None` unless both the amount and its certainty are known.
     pub fn failover_loss(&self) -> Option<Loss> {
-        Some(Loss { amount: self.unit.amount(self.loss?), certainty: self.loss_certainty? })
+        let amount = match (self.unit, self.loss?) {
+            (Unit::Time, start @ 1..) => LogAmount::since(start),
+            (unit, count) => unit.amount(count),
+        };
+        Some(Loss { amount, certainty: self.loss_certainty? })
+    }
+
+    /// Leaves the view unchanged if the loss has no known start.
+    pub fn set_failover_loss(&mut self, Loss { amount, certainty }: Loss) {
+        let value = match (amount.unit, amount.start_time()) {
+            (_, Some(start)) => start.as_second().unsigned_abs().max(1),
+            (Unit::Time, None) if amount.count > 0 => return,
+            _ => amount.count,
+        };
+        (self.loss, self.loss_certainty) = (Some(value), Some(certainty));
     }
 }
 

@@ -225,6 +225,16 @@ bugs! {
     FalseAcknowledgementTrusted = "false-acknowledgement-trusted" breaks "O4";
     /// A standby is promoted although it lacks what was acknowledged in its name.
     AcknowledgementUnchecked = "acknowledgement-unchecked" breaks "O4";
+    /// DRBD goes on alone while the ledger still calls its peer synchronous.
+    ThawsBeforeDrop = "thaws-before-drop" breaks "B1";
+    /// A period alone begins at the offset that the peer has.
+    AloneAtSameOffset = "alone-at-same-offset" breaks "B2";
+    /// A disk that has not met its peer since it was attached is promoted.
+    StaleDiskPromoted = "stale-disk-promoted" breaks "B3";
+    /// A disk still counts as having met its peer after it was detached.
+    ConfirmationSurvivesDetach = "confirmation-survives-detach" breaks "B3";
+    /// A frozen primary is thawed after its lease.
+    ThawsWithoutLease = "thaws-without-lease" breaks "B4";
     /// Answers do not name tickets that are being revoked by force.
     ForcedRevokeNotNamed = "forced-revoke-not-named" breaks "forced revoke";
     /// In a forced revoke, a voter fences the ticket without waiting for the promise time.

@@ -10,7 +10,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::data::{Certainty, CopyStep, Loss, MaxLoss};
+use crate::data::{Certainty, CopyStep, Freshness, Loss, MaxLoss};
 use crate::entry::{Op, Proof, RegrantCondition};
 use crate::holder::HolderCommand;
 use crate::ids::{
@@ -543,6 +543,17 @@ pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: MaxLoss, recent: bool) -> 
     };
     let is_lossless = loss.amount.count == 0 && loss.certainty == Certainty::Bound;
     is_lossless || within || is_active(Bug::LossUnchecked)
+}
+
+/// A disk is promoted only if it has met its peer since it was attached. The last primary need not
+/// have, if the ledger had dropped its peer.
+pub(crate) fn b3_may_promote_disk(freshness: Freshness, was_primary_alone: bool) -> bool {
+    let is_current = match freshness {
+        Freshness::Confirmed => true,
+        Freshness::Unconfirmed => was_primary_alone,
+        Freshness::Stale => false,
+    };
+    is_current || is_active(Bug::StaleDiskPromoted)
 }
 
 /// A primary that the ledger has not allowed is demoted, but only once the agent has decided

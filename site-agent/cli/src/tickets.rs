@@ -88,7 +88,8 @@ enum TicketsCommand {
         #[arg(long, conflicts_with = "plan")]
         force: bool,
         /// Grant the ticket although the site's copy lacks up to this much of the data, such as
-        /// 12MiB or 300tx. `any` also accepts a loss that nobody can count.
+        /// 12MiB, 300tx or since:2030-01-31T12:00:00Z. `any` also accepts a loss that nobody can
+        /// count.
         #[arg(long, value_name = "AMOUNT", value_parser = parse_accepted_loss)]
         #[arg(conflicts_with_all = ["plan", "force"])]
         accept_loss: Option<AcceptedLoss>,

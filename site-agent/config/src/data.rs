@@ -55,6 +55,15 @@ impl DataConfig {
         copies
     }
 
+    /// Returns the table `sites`. DRBD has its own addresses, so its copies get empty ones.
+    pub fn copy_addresses(&self, config: &Config, ticket: &str) -> BTreeMap<CopyName, String> {
+        let drbd_ticket = config.ticket(ticket).filter(|_| self.is_drbd());
+        let drbd_sites = drbd_ticket.into_iter().flat_map(|t| eligible_holder_sites(config, t));
+        let listed = self.sites.iter().map(|(copy, address)| (copy, address.clone()));
+        let all = listed.chain(drbd_sites.map(|site| (&site.name, String::new())));
+        all.filter_map(|(copy, address)| Some((copy.parse().ok()?, address))).collect()
+    }
+
     /// Returns `None` on a node that holds no copy.
     pub fn local_copy_name(&self, config: &Config) -> Option<CopyName> {
         let node = config.node.as_deref().filter(|_| config.cluster.is_some());
@@ -104,9 +113,17 @@ impl DataConfig {
         mut report_error: impl FnMut(&'static str, &str, &str),
     ) {
         self.check_builtin_driver_params(&mut report_error);
-        self.check_max_loss(config, ticket, &mut report_error);
-        self.check_copy_addresses(config, ticket, &mut report_error);
-        if config.cluster.is_some() && config.local_site_nodes().is_empty() {
+        if self.offset_unit() == Unit::Time && self.max_loss != LossLimit::Zero {
+            report_error("max-loss", "this store cannot measure a loss", "write \"0\"");
+        } else if !self.is_drbd() {
+            self.check_max_loss(config, ticket, &mut report_error);
+        }
+        if self.is_drbd() {
+            self.check_drbd(config, ticket, &mut report_error);
+        } else {
+            self.check_copy_addresses(config, ticket, &mut report_error);
+        }
+        if config.cluster.is_some() && config.local_site_nodes().is_empty() && !self.is_drbd() {
             let message = "[ticket.data] needs Tierce's own nodes, listed in this site's `nodes`";
             report_error(
                 "driver",
@@ -286,7 +303,7 @@ impl DataConfig {
 }
 
 /// The sites in `prefer`, or all sites if that list is empty.
-fn eligible_holder_sites<'a>(
+pub(crate) fn eligible_holder_sites<'a>(
     config: &'a Config,
     ticket: &'a TicketConfig,
 ) -> impl Iterator<Item = &'a MemberConfig> {

@@ -79,6 +79,8 @@ pub struct BuiltinDriver {
     pub(crate) optional_params: &'static [&'static str],
 }
 
+pub(crate) const DRBD_DRIVER_NAME: &str = "drbd";
+
 static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
     BuiltinDriver {
         aliases: &["postgresql"],
@@ -131,5 +133,14 @@ static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
         cascades_replication: false,
         required_path_params: &[("password-file", "/etc/tierce/redis.password")],
         optional_params: &["directory", "config-file", "port", "unit", "user", "programs"],
+    },
+    BuiltinDriver {
+        aliases: &[DRBD_DRIVER_NAME],
+        offset_unit: Unit::Time,
+        sync_commit_support: SyncCommitSupport::SingleStandby,
+        supports_snapshot: false,
+        cascades_replication: false,
+        required_path_params: &[],
+        optional_params: &["resource"],
     },
 ];

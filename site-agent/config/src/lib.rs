@@ -18,6 +18,7 @@ mod check;
 mod data;
 mod derive;
 mod dns;
+mod drbd;
 mod drivers;
 mod error_context;
 mod explain;

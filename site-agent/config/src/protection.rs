@@ -46,6 +46,7 @@ impl TicketConfig {
     /// policy, every resource counts as uncontained.
     pub fn build_resource_inventory(&self, resources: impl Iterator<Item = Resource>) -> Inventory {
         let primary = self.data.iter().map(|data| match data.driver {
+            _ if data.is_drbd() => Containment::Uncontained(UncontainedReason::BlockDevice),
             DataDriver::Builtin(..) => Containment::SelfProtected,
             DataDriver::Custom(_) => Containment::Uncontained(UncontainedReason::PromotionOnly),
         });
@@ -67,6 +68,7 @@ impl TicketConfig {
         Inventory {
             lacks_bpf: false,
             unmonitored_units,
+            drbd_resources: Vec::new(),
             stop_chain_duration: timeouts.fold(Duration::ZERO, Duration::saturating_add),
             resources,
         }

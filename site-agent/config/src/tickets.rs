@@ -83,6 +83,7 @@ impl ConfigChecker {
             }
             self.check_ticket_policy(config, ticket, &location);
             self.check_resources(ticket, &location, &mut resources);
+            self.refuse_unmanaged_drbd(ticket, &location);
             self.check_probes(ticket, &location);
             self.warn_of_resources_outliving_lease(config, ticket, &location);
             if self.is_multi_node {

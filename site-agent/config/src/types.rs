@@ -316,14 +316,16 @@ pub struct ProbeConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DataConfig {
-    /// "postgresql", "patroni", "mariadb", "valkey", "redis", or your own driver's absolute path.
+    /// "postgresql", "patroni", "mariadb", "valkey", "redis", "drbd", or your own driver's absolute
+    /// path.
     pub driver: DataDriver,
     /// What a failover may lose without an operator: an amount in the driver's unit, such as
     /// "about 16MiB" or "about 1000tx", or a time, such as "about 30s". Only a store that enforces
     /// an amount may omit "about". With "0", commits wait for the standbys. It must be
     /// the same at all sites.
     pub max_loss: LossLimit,
-    /// What the offsets of your own driver count: "bytes" (default) or "transactions".
+    /// What the offsets of your own driver count: "bytes" (default) or "transactions". A store
+    /// without a log has "time".
     pub unit: Option<Unit>,
     /// What a primary with `max-loss = "0"` does without a standby. "go-on" (default): it
     /// acknowledges writes alone, and has no automatic failover meanwhile. "wait": commits wait.

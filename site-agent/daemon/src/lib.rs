@@ -69,7 +69,7 @@ mod trail;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};
-pub use data::check::check_data_stores;
+pub use data::check::{check_data_stores, check_drbd};
 pub use data::primary;
 pub use health::{describe_missing_prerequisites, stale_gate_addresses};
 pub use stores::unknown_data_format_finding;

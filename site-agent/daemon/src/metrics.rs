@@ -299,6 +299,7 @@ fn add_ticket_metrics(
             let metric = match copy.unit {
                 Unit::Bytes => &agent_metrics::COPY_LOSS_BYTES,
                 Unit::Transactions => &agent_metrics::COPY_LOSS_TRANSACTIONS,
+                Unit::Time => &agent_metrics::COPY_LOSS_SINCE,
             };
             page.add_sample(metric, &[name, &copy.site], loss as f64);
         }

@@ -54,6 +54,7 @@ fn main() -> ExitCode {
             .and_then(|request| run_once(&request, arguments::print_reply)),
         ["setup", driver] => run_to_exit(setup::set_up(driver)),
         ["upgrade", driver] => run_to_exit(setup::upgrade(driver)),
+        [tierce_drbd::FENCE_PEER_COMMAND] => return tierce_drbd::run_fence_peer_handler(),
         ["--version" | "-V"] => {
             println!("tierce-driver {}", env!("CARGO_PKG_VERSION"));
             Ok(())
@@ -93,6 +94,7 @@ fn select_driver(spec: &StoreSpec) -> Result<(Profile, DriverConstructor)> {
     match spec.driver.as_str() {
         "postgresql" => select::<tierce_postgresql::Postgresql>(spec),
         "patroni" => select::<tierce_patroni::Patroni>(spec),
+        "drbd" => select::<tierce_drbd::Drbd>(spec),
         "mariadb" => select::<tierce_mariadb::Mariadb>(spec),
         "valkey" | "redis" => select::<tierce_valkey::Valkey>(spec),
         other => bail!("there is no driver {other}"),

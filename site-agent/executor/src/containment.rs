@@ -53,6 +53,8 @@ pub enum UncontainedReason {
     PromotionOnly,
     /// With the loss policy `freeze`, no guard terminates the resource.
     FreezePolicy,
+    /// The kernel serves the data store, so it has no process.
+    BlockDevice,
     /// The systemd unit has effects outside its cgroup.
     #[serde(rename = "unit")]
     UnitEscape(CgroupEscape),
@@ -135,6 +137,7 @@ impl fmt::Display for UncontainedReason {
             Self::NoEgressRule => "the kernel cannot drop its packets after the lease",
             Self::PromotionOnly => "the ticket covers only its promotion",
             Self::FreezePolicy => "its loss policy is freeze",
+            Self::BlockDevice => "it is a block device",
             Self::UnitEscape(escape) => return escape.fmt(f),
         })
     }

@@ -24,6 +24,8 @@ pub struct Inventory {
     pub stop_chain_duration: Duration,
     /// The ids of the systemd units that have no recurring monitor.
     pub unmonitored_units: Vec<String>,
+    /// The ids of the resources in a CIB that control DRBD.
+    pub drbd_resources: Vec<String>,
     /// Set if a machine of the site forbids the `bpf` system call. Its contained resources then
     /// have no egress rule to drop their packets after the lease (rule C7).
     pub lacks_bpf: bool,
@@ -68,6 +70,12 @@ impl Resource {
             };
         }
     }
+}
+
+/// Recognizes the OCF agents, the init script and the units that start or promote DRBD.
+pub fn is_drbd_agent(agent: &str) -> bool {
+    let name = agent.rsplit(':').next().and_then(|name| name.split(['@', '.']).next());
+    matches!(name, Some("drbd" | "drbd-promote" | "drbd-services"))
 }
 
 pub fn is_systemd_unit(agent: &str) -> bool {

@@ -18,6 +18,9 @@ use crate::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
 /// The entry of `accept-uncontained` that stands for all resources.
 pub const ALL_RESOURCES_WILDCARD: &str = "*";
 
+pub const USE_DRBD_DRIVER_HINT: &str = "write driver = \"drbd\", max-loss = \"0\" and \
+    params = { resource = \"r0\" } into [ticket.data]; see docs/drbd.md";
+
 /// The operator's choices for one ticket on one machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -148,16 +151,30 @@ impl ProtectionAssessment {
         )
     }
 
-    /// Returns the most serious weakness other than a missing safeguard. A missing egress rule is
-    /// always included.
+    /// Returns the most serious weakness other than a missing safeguard. A missing egress rule
+    /// and DRBD without its driver are always included.
     pub fn most_severe_warning(&self) -> Option<Finding> {
-        match (self.slow_stop_finding(), self.missing_egress_rule_finding()) {
-            (Some(slow), Some(rule)) => Some(self.config_finding(
-                format!("{}; {}", slow.text, rule.text),
-                remedy!("{}; {}", slow.remedy, rule.remedy),
-            )),
-            (slow, rule) => slow.or(rule).or_else(|| self.missing_monitor_finding()),
-        }
+        let findings =
+            [self.drbd_finding(), self.slow_stop_finding(), self.missing_egress_rule_finding()];
+        let combined = findings.into_iter().flatten().reduce(|first, second| {
+            self.config_finding(
+                format!("{}; {}", first.text, second.text),
+                remedy!("{}; {}", first.remedy, second.remedy),
+            )
+        });
+        combined.or_else(|| self.missing_monitor_finding())
+    }
+
+    /// Only warns, because a CIB does not show where the peer is. DRBD between the nodes of one
+    /// site is safe.
+    fn drbd_finding(&self) -> Option<Finding> {
+        let id = self.inventory.drbd_resources.first()?;
+        let text = format!(
+            "if {id} replicates to another site, a takeover can promote a stale disk and lose \
+             acknowledged writes"
+        );
+        let remedy = remedy!("between sites, use the driver drbd; see docs/drbd.md");
+        Some(self.config_finding(text, remedy))
     }
 
     fn lacks_egress_rule(&self, resource: &Resource) -> bool {

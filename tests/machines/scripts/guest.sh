@@ -28,6 +28,9 @@ create() {
 	printf '%s\n' Storage=volatile ForwardToConsole=yes >>root/etc/systemd/journald.conf
 	umount state
 	mkfs.ext4 -qF -d root root.img 2G >/dev/null
+	# The page on DRBD needs two empty disks, /dev/vdc and /dev/vdd.
+	truncate -s 64M data.img
+	truncate -s 4M stamp.img
 }
 
 # Returns when the guest reboots or is reset.
@@ -47,6 +50,7 @@ run() {
 	qemu-system-x86_64 "${options[@]}" -accel tcg -cpu qemu64,+rdrand -m 768 -nodefaults -no-reboot \
 		-machine pc,usb=off,smm=off,vmport=off -display none -serial stdio -device i6300esb \
 		-drive file=root.img,format=raw,if=virtio -drive file=state.img,format=raw,if=virtio \
+		-drive file=data.img,format=raw,if=virtio -drive file=stamp.img,format=raw,if=virtio \
 		-kernel root/boot/vmlinux -initrd root/boot/initrd \
 		-append "console=ttyS0 quiet norandmaps net.ifnames=0 mitigations=off rodata=off audit=0 \
 			cryptomgr.notests no_timer_check tsc=reliable init_on_alloc=0 lsm=capability"

@@ -29,6 +29,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "restart-nodes",
     "profile-change",
     "growing",
+    "drbd",
 ];
 
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
@@ -65,6 +66,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         &["tests/machines/pages/data-maintenance-before.md", "docs/data-maintenance.md"],
     ),
     ("mariadb", &["docs/mariadb.md"]),
+    ("drbd", &["docs/drbd.md"]),
     ("data-setup-nodes", &["tests/machines/pages/data-setup-nodes.md"]),
     ("data-nodes", &["docs/data-nodes.md"]),
     ("slow-stops", &["tests/machines/pages/slow-stops.md"]),

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod dedicated;
+mod drbd;
 mod early;
 mod guest;
 mod headroom;

@@ -111,11 +111,28 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         run_guest_tests(cx, "not package(tierce-rig)")
     }),
     long_rust_test_job("guests-boot", "tests the early start", |cx| {
-        run_guest_tests(cx, "package(tierce-rig) and not test(through_power_cuts)")
+        run_guest_tests(cx, "package(tierce-rig) and not test(/through_power_cuts|drbd/)")
     }),
     long_rust_test_job("guests-power", "cuts the power of two guests with one root", |cx| {
         run_guest_tests(cx, "package(tierce-rig) and test(through_power_cuts)")
     }),
+    long_rust_test_job("guests-drbd", "tests DRBD under a few fixed faults", |cx| {
+        run_guest_tests(cx, "test(drbd)")
+    }),
+    long_job_requiring_root("drbd-page", "runs the how-to on DRBD in two guests", |cx| {
+        let image = "machines/drbd-image";
+        let dirs = [cx.target_path(image), cx.target_path("peers/guest")];
+        let packages = ["drbd-utils", "resource-agents", "samba", "smbclient"];
+        cx.run(parse_command("tests/machines/guest-image.sh").args(dirs).args(packages))?;
+        parts::run_machine_tests_with_image(cx, image, &["pages", "drbd"])
+    })
+    .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB]),
+    drbd_fault_job("drbd-1"),
+    drbd_fault_job("drbd-2"),
+    drbd_fault_job("drbd-3"),
+    drbd_fault_job("drbd-4"),
+    drbd_fault_job("drbd-5"),
+    drbd_fault_job("drbd-6"),
     long_rust_test_job("variants", "runs the slow variants of Rust tests", |cx| {
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
         let filter = "test(/^data::|_site_pair_survives/) - test(major_upgrade)";
@@ -270,6 +287,18 @@ const fn guest_scenario_job(name: &'static str, description: &'static str) -> Pa
         parts::run_machine_tests_with_image(cx, image, &["pages", cx.part_name])
     })
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB])
+}
+
+/// A job with 17 random faults. The number at the end of `name` varies the seed.
+const fn drbd_fault_job(name: &'static str) -> Part {
+    long_rust_test_job(name, "injects random faults into two guests with DRBD", |cx| {
+        let number: u32 = cx.part_name.trim_start_matches("drbd-").parse()?;
+        let options = "--profile guests --run-ignored only --no-capture";
+        let mut tests = nextest::prebuilt_tests_command(cx, options);
+        tests.args(["-E", "test(drbd_survives_random_faults)"]).env("TIERCE_TESTS_STRICT", "1");
+        tests.env("TIERCE_SEED", cx.settings.long_run_seed.wrapping_add(number).to_string());
+        nextest::run_and_record_results(cx, &mut tests, &[])
+    })
 }
 
 const fn soak_job(name: &'static str) -> Part {

@@ -69,6 +69,9 @@ pub mod agent {
         COPY_LOSS_TRANSACTIONS = Gauge "tierce_copy_loss_transactions"
             ["tenant", "site", "ticket", "copy"]
             "Transactions that a failover to this copy would lose now, if its driver counts those";
+        COPY_LOSS_SINCE = Gauge "tierce_copy_loss_since_timestamp_seconds"
+            ["tenant", "site", "ticket", "copy"]
+            "Unix time since which a failover to this disk would lose all writes; 0 for no loss";
         LAST_DRILL_SUCCESS = Gauge "tierce_drill_last_success_timestamp_seconds"
             ["tenant", "site", "ticket"]
             "Unix time of the last successful drill that moved the ticket; 0 if there was none";

@@ -1,9 +1,10 @@
-//! Quantities of a data store's log, in bytes or transactions, and the `max-loss` limit on how much
-//! of it a takeover may lose.
+//! Quantities of a data store's log, in bytes, transactions or time, and the `max-loss` limit on
+//! how much of it a takeover may lose.
 
 use std::fmt;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::timing::format_exact_duration;
@@ -15,6 +16,9 @@ crate::keywords! {
         #[default]
         Bytes = "bytes",
         Transactions = "transactions",
+        /// The store has no log, so its offsets only order its states. A loss is nothing, or all
+        /// writes since a point in time.
+        Time = "time",
     }
 }
 
@@ -28,8 +32,27 @@ impl Unit {
 /// `--accept-loss` expects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogAmount {
+    /// With [`Unit::Time`], the seconds from the start of the loss to the last representable date.
+    /// An earlier start is then a greater amount, so all units compare alike.
     pub count: u64,
     pub unit: Unit,
+}
+
+const SINCE_PREFIX: &str = "since:";
+
+impl LogAmount {
+    /// All writes since a Unix time in seconds.
+    pub fn since(unix_seconds: u64) -> Self {
+        let end = Timestamp::MAX.as_second().unsigned_abs();
+        Unit::Time.amount(end.saturating_sub(unix_seconds).max(1))
+    }
+
+    /// The time at which a loss begins. `None` for other units, for no loss, and for an unknown one.
+    pub fn start_time(self) -> Option<Timestamp> {
+        (self.unit == Unit::Time && self.count > 0).then_some(())?;
+        let start = Timestamp::MAX.as_second().unsigned_abs().checked_sub(self.count)?;
+        Timestamp::from_second(start.try_into().ok()?).ok()
+    }
 }
 
 const SIZE_SUFFIXES: [(&str, u64); 5] =
@@ -39,6 +62,13 @@ impl fmt::Display for LogAmount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let n = self.count;
         match self.unit {
+            Unit::Time => match (self.start_time(), f.alternate()) {
+                (Some(start), true) => write!(f, "{SINCE_PREFIX}{start}"),
+                (Some(start), false) => write!(f, "all since {start}"),
+                (None, _) if n == 0 => f.write_str("nothing"),
+                (None, true) => f.write_str("any"),
+                (None, false) => f.write_str("an unknown amount"),
+            },
             Unit::Transactions if f.alternate() => write!(f, "{n}tx"),
             Unit::Transactions if n == 1 => f.write_str("1 transaction"),
             Unit::Transactions => write!(f, "{n} transactions"),
@@ -53,7 +83,10 @@ impl fmt::Display for LogAmount {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an amount: write a whole number with B, KiB, MiB, GiB or tx")]
+#[error(
+    "`{0}` is not an amount: write a whole number with B, KiB, MiB, GiB or tx, or a time as \
+     since:2030-01-31T12:00:00Z"
+)]
 pub struct ParseAmountError(String);
 
 impl std::str::FromStr for LogAmount {
@@ -67,6 +100,10 @@ impl std::str::FromStr for LogAmount {
         let amount = bytes.map(|n| Unit::Bytes.amount(n));
         amount
             .or(transactions.map(|n| Unit::Transactions.amount(n)))
+            .or_else(|| {
+                let start: Timestamp = text.strip_prefix(SINCE_PREFIX)?.parse().ok()?;
+                Some(Self::since(start.as_second().try_into().ok()?))
+            })
             .ok_or_else(|| ParseAmountError(text.to_owned()))
     }
 }

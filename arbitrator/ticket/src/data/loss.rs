@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ANY_LOSS, CopyRole, DataEvent, LogAmount, MaxLoss, Position, ReplicationState, StoreHealth,
-    TicketOwnership,
+    TicketOwnership, Unit,
 };
 use crate::ids::{CopyName, MemberName};
 use crate::rules;
@@ -59,6 +59,7 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.certainty {
             Certainty::Bound if self.amount.count == 0 => f.write_str("nothing"),
+            _ if self.amount.unit == Unit::Time => self.amount.fmt(f),
             Certainty::Bound => write!(f, "at most {}", self.amount),
             Certainty::Estimate => write!(f, "up to {} (estimate)", self.amount),
         }
@@ -94,6 +95,8 @@ pub enum PromotionBlocker {
          confirms it"
     )]
     Unverified,
+    #[error("its disk may have missed writes, and has not met its peer since")]
+    StaleDisk,
 }
 
 impl PromotionBlocker {
@@ -108,6 +111,7 @@ impl PromotionBlocker {
             | Self::NotStreaming => None,
             Self::ForeignDatabase
             | Self::Unverified
+            | Self::StaleDisk
             | Self::UnrelatedHistory
             | Self::OtherCopyMayBeNewer(_) => Some(ANY_LOSS),
             Self::Diverged { loss, .. } | Self::TooFarBehind { loss, .. } => {
@@ -195,6 +199,8 @@ impl ReplicationState {
                 Lineage::Unrelated
             }
             0 => Lineage::Prefix { offset: shared_offset },
+            // A store without a log can neither measure nor undo its own writes.
+            _ if self.max_loss.unit() == Unit::Time => Lineage::Unrelated,
             extra_writes => Lineage::Diverged { shared_offset, extra_writes },
         })
     }
@@ -207,6 +213,9 @@ impl ReplicationState {
         if synchronous || was_primary && offset >= self.max_offset {
             return self.no_loss();
         }
+        if self.max_loss.unit() == Unit::Time {
+            return self.loss_without_log(name, offset);
+        }
         let (end, certainty) = match (self.primary_demoted, self.ceiling) {
             (true, _) => (self.max_offset, Certainty::Bound),
             (false, ceiling) if ceiling.enforced => (ceiling.offset, Certainty::Bound),
@@ -216,6 +225,25 @@ impl ReplicationState {
             amount: self.amount_in_store_unit(end.max(self.max_offset).saturating_sub(offset)),
             certainty,
         }
+    }
+
+    /// The offsets of such a store do not count writes. So the demoted primary's final offset
+    /// proves nothing, unless the copy is also connected to that primary.
+    fn loss_without_log(&self, name: &CopyName, offset: u64) -> Loss {
+        let report = self.copies.get(name).map(|copy| &copy.report);
+        if self.primary_demoted && offset >= self.max_offset && report.is_some_and(|r| r.streaming)
+        {
+            return self.no_loss();
+        }
+        let start = report.and_then(|report| report.complete_until);
+        let amount = start.map_or(Unit::Time.amount(ANY_LOSS), LogAmount::since);
+        Loss { amount, certainty: Certainty::Bound }
+    }
+
+    fn has_stale_disk(&self, name: &CopyName) -> bool {
+        let was_alone = self.was_promoted_last(name) && self.synchronous.is_empty();
+        let freshness = self.copies.get(name).map(|copy| copy.report.freshness);
+        !rules::b3_may_promote_disk(freshness.unwrap_or_default(), was_alone)
     }
 
     /// Returns true once the primary is demoted and this copy has reached its final position (D4).
@@ -298,6 +326,9 @@ impl ReplicationState {
     ) -> Result<Option<Loss>, PromotionBlocker> {
         self.check_not_paused(name, ownership)?;
         let blocker = match self.lineage_at_position(name, system_id, position) {
+            None | Some(Lineage::Prefix { .. }) if self.has_stale_disk(name) => {
+                PromotionBlocker::StaleDisk
+            }
             None => {
                 let mut copies = self.copies_at_sites(ownership.allowed_sites).into_iter();
                 match copies

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempt::PromotionAttempt;
 use super::{
-    Ceiling, CopyReport, CopyRole, DataOp, Lineage, PrimaryReport, ProgressMarks, ProgressStamp,
-    PromotionBlocker, ReplicationState, StandbyName, StoreHealth, StoreObservation,
-    TicketOwnership, TimelineFork,
+    Ceiling, CopyRecord, CopyReport, CopyRole, DataOp, Lineage, PrimaryReport, ProgressMarks,
+    ProgressStamp, PromotionBlocker, ReplicationState, StandbyName, StoreHealth, StoreObservation,
+    TicketOwnership, TimelineFork, Unit,
 };
 use crate::entry::Note;
 use crate::ids::{CopyName, MemberName, SessionId};
@@ -195,11 +195,12 @@ impl CopyManager {
     }
 
     /// The steps that promote a detached standby. Each must succeed before the next starts. If
-    /// unauthorized writes are still unreported, that report is the only step.
+    /// unauthorized writes or a change of the disk are still unreported, that report is the only
+    /// step.
     pub fn promotion_steps(&mut self, context: &CopyContext<'_>) -> Option<Vec<CopyStep>> {
         let (observation, data) = (context.observation, context.replication_state);
         self.promotion_attempt.take_if(|attempt| !attempt.is_valid(context));
-        if self.unauthorized_timeline.is_some() {
+        if self.unauthorized_timeline.is_some() || context.has_unreported_disk_state() {
             return self.standby_report_step(context).map(|report| vec![report]);
         }
         let from = observation.position.filter(|_| observation.role == CopyRole::Standby)?;
@@ -279,6 +280,8 @@ impl CopyManager {
             },
             standby_id: observation.standby_id,
             needs_seed: observation.needs_seed,
+            freshness: observation.freshness,
+            complete_until: observation.complete_until,
             missing_offset: self.expected_offset.filter(|expected| {
                 observation.role == CopyRole::Standby && observation.log_end_offset() < *expected
             }),
@@ -480,6 +483,15 @@ impl CopyContext<'_> {
         self.observation
             .elected
             .is_none_or(|elected| elected && !self.has_reported_position(self.local_copy))
+    }
+
+    /// The ledger judges a promotion by the copy's last report, apart from its position (B3).
+    fn has_unreported_disk_state(&self) -> bool {
+        let (now, data) = (self.observation, self.replication_state);
+        data.copies.get(self.local_copy).is_some_and(|CopyRecord { report, .. }| {
+            report.freshness != now.freshness
+                || data.max_loss.unit() == Unit::Time && report.streaming != now.streaming
+        })
     }
 
     fn has_reported_position(&self, copy: &CopyName) -> bool {

@@ -42,8 +42,8 @@ pub use manager::{
     CopyContext, CopyManager, CopyStep, NoStandbyPolicy, PromotionRank, RejoinPolicy, ServiceIntent,
 };
 pub use observation::{
-    ParseStandbyNameError, StandbyId, StandbyName, StoreHealth, StoreObservation, StoreWarnings,
-    WarningKind,
+    Freshness, ParseStandbyNameError, StandbyId, StandbyName, StoreHealth, StoreObservation,
+    StoreWarnings, WarningKind,
 };
 pub use progress::{ProgressMark, ProgressMarks, ProgressStamp};
 pub use synchronous::{NameDispute, NameDisputes};
@@ -128,6 +128,9 @@ pub struct CopyReport {
     pub standby_id: Option<StandbyId>,
     /// The primary has discarded log that this standby needs.
     pub needs_seed: bool,
+    pub freshness: Freshness,
+    /// With [`Unit::Time`], the Unix time in seconds at which a loss would begin.
+    pub complete_until: Option<u64>,
     /// An offset that was acknowledged in this standby's name, and that it lacked afterwards (O4).
     pub missing_offset: Option<u64>,
     /// The timeline on which the copy was found accepting writes without permission, if it was

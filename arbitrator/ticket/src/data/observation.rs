@@ -25,6 +25,17 @@ crate::keywords! {
         Unknown = "unknown",
     }
 
+    /// Says whether a disk can have missed writes that its position does not show (B3).
+    #[derive(Default)]
+    pub enum Freshness {
+        #[default]
+        Confirmed = "confirmed",
+        /// The disk claims to be current, but has not met its peer since it was attached.
+        Unconfirmed = "unconfirmed",
+        /// The disk itself does not claim to be current.
+        Stale = "stale",
+    }
+
     /// A condition that needs attention. Tierce still tries a failover to that copy.
     pub enum WarningKind {
         /// Part of the log has not been archived.
@@ -134,6 +145,11 @@ pub struct StoreObservation {
     pub standby_id: Option<StandbyId>,
     /// Standby only: `upstream` has discarded log that this copy needs, so only a seed helps.
     pub needs_seed: bool,
+    /// Standby only.
+    pub freshness: Freshness,
+    /// Standby only, with `Unit::Time`: the copy has all writes that were acknowledged before this
+    /// Unix time in seconds. `None` while it is streaming, because each change is a ledger entry.
+    pub complete_until: Option<u64>,
     /// Standby only: a timeline that is taken although the ledger may not know it, such as that of
     /// a test restore in the archive. A promotion chooses a greater one.
     pub max_timeline: u32,

@@ -90,6 +90,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
             grade_config_warnings(&check_config(&config)),
             grade_key_file_diagnostics(&check_referenced_files(&config, &path)),
         ]);
+        checks.extend(tierce_agent::check_drbd(&config).into_iter().map(grade_drbd_diagnostic));
         if let Ok(daemon_status) = &daemon_status {
             checks.extend([
                 check_rtts_fit_lease_times(daemon_status, &config),
@@ -169,6 +170,11 @@ fn grade_config_warnings(diagnostics: &[Diagnostic]) -> Check {
             Check::weak("file", diagnostics, Tierce::ConfigCheck)
         }
     }
+}
+
+fn grade_drbd_diagnostic(diagnostic: Diagnostic) -> Check {
+    let check = if diagnostic.level == DiagnosticLevel::Error { Check::bad } else { Check::weak };
+    check("drbd", diagnostic.message, remedy!("{}", diagnostic.hint))
 }
 
 fn grade_key_file_diagnostics(diagnostics: &[Diagnostic]) -> Check {

@@ -19,7 +19,8 @@ use tierce_cib::xml::Document;
 use tierce_executor::ResourceSpec;
 use tierce_executor::containment::{Containment, UncontainedReason};
 use tierce_executor::inventory::{
-    Inventory, Resource, expected_containment, is_systemd_unit, is_unit_under_pacemaker,
+    Inventory, Resource, expected_containment, is_drbd_agent, is_systemd_unit,
+    is_unit_under_pacemaker,
 };
 use tierce_executor::protection::{ProtectionAssessment, ProtectionPolicy, needs_stop_action};
 use tierce_guard_client::GuardMode;
@@ -172,6 +173,9 @@ fn build_resource_inventories(
             }
             let inventory = by_ticket.entry(ticket.to_owned()).or_default();
             inventory.resources.push(resource);
+            if is_drbd_agent(&agent) {
+                inventory.drbd_resources.push(id.to_owned());
+            }
             if manager == ClusterManager::Tierce
                 && is_systemd_unit(&agent)
                 && !has_recurring_monitor(&ids, id)
@@ -268,6 +272,19 @@ mod tests {
                 expected,
                 "{contained} {end}"
             );
+        }
+    }
+
+    #[test]
+    fn drbd_under_a_ticket_is_flagged() {
+        for manager in [ClusterManager::Tierce, ClusterManager::Pacemaker] {
+            for (agent, is_flagged) in [("'drbd'", true), ("'anything'", false)] {
+                let doc = Document::parse(SAMPLE_CIB.replace("'anything'", agent)).unwrap();
+                let inventory = resource_inventories_by_ticket(&doc, manager)["web"].clone();
+                let assessment = ProtectionAssessment { inventory, ..Default::default() };
+                let text = assessment.most_severe_warning().unwrap().text;
+                assert_eq!(text.contains("if db replicates to another site"), is_flagged, "{text}");
+            }
         }
     }
 

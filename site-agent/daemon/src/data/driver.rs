@@ -63,13 +63,11 @@ fn set_marker(path: &Path, should_exist: bool) {
 impl DataDriver {
     pub(crate) fn new(config: &Config, ticket: &str, data: &DataConfig) -> Self {
         let local_copy = data.local_copy_name(config).or_else(|| config.site.parse().ok());
-        let addresses =
-            data.sites.iter().filter_map(|(copy, at)| Some((copy.parse().ok()?, at.clone())));
         let store = StoreSpec {
             driver: data.driver.to_string(),
             params: data.params.clone(),
             local_copy: local_copy.expect("a site's name is a valid name of a copy"),
-            addresses: addresses.collect(),
+            addresses: data.copy_addresses(config, ticket),
             stuck_timeout: data.stuck_timeout(),
             is_trial: false,
         };

@@ -65,6 +65,7 @@ impl RunnerTask {
             inventory.stop_chain_duration = cluster.stop_chain_duration;
             inventory.unmonitored_units.clone_from(&cluster.unmonitored_units);
         }
+        inventory.drbd_resources.extend(cluster.into_iter().flat_map(|c| c.drbd_resources.clone()));
         ProtectionAssessment { policy, inventory }
     }
 

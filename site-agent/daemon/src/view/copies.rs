@@ -6,7 +6,7 @@ use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::data::{
     CopyReport, CopyRole, Lineage, NoStandbyPolicy, PromotionBlocker, ReplicationState,
-    StoreHealth, WarningKind,
+    StoreHealth, Unit, WarningKind,
 };
 use tierce_ticket::ids::{CopyName, MemberName};
 use tierce_ticket::registry::{Ownership, Ticket};
@@ -85,6 +85,9 @@ impl AgentSnapshot {
                 (CopyState::Unknown, "its node does not report".to_owned())
             }
             (CopyRole::Unknown, _) => (CopyState::Unknown, String::new()),
+            (CopyRole::Starting, _) if view.unit == Unit::Time => {
+                (CopyState::Starting, "its disk is not complete".to_owned())
+            }
             (CopyRole::Starting, _) => (CopyState::Starting, "it replays its log".to_owned()),
             (CopyRole::Standby, _) if report.health == StoreHealth::Down => {
                 (CopyState::Starting, "it was the primary".to_owned())
@@ -94,7 +97,7 @@ impl AgentSnapshot {
             (_, None) => (CopyState::Standby, "no copy was promoted yet".to_owned()),
             (_, Some(Lineage::Prefix { offset })) => {
                 let behind = data.max_offset.saturating_sub(offset);
-                view.lag = Some(behind);
+                view.lag = Some(behind).filter(|behind| *behind == 0 || view.unit != Unit::Time);
                 let relay = self.relaying_standby(ticket, data, name).filter(|_| report.streaming);
                 let link = relay.map_or(link.to_owned(), |relay| format!("{link} from {relay}"));
                 let state = match takeover_loss {
@@ -109,7 +112,11 @@ impl AgentSnapshot {
                 };
                 let awaits_sync = state == CopyState::Lagging && data.max_loss.is_zero();
                 let note = if awaits_sync { ", not synchronous" } else { "" };
-                (state, format!("{link}, {} behind{note}", data.amount_in_store_unit(behind)))
+                let lag = match view.unit {
+                    Unit::Time => String::new(),
+                    unit => format!(", {} behind", unit.amount(behind)),
+                };
+                (state, format!("{link}{lag}{note}"))
             }
             (_, Some(Lineage::Diverged { extra_writes: extra, .. })) => {
                 view.diverged_amount = Some(extra);
@@ -143,7 +150,7 @@ impl AgentSnapshot {
         ) = takeover_loss
             && view.state != CopyState::Primary
         {
-            (view.loss, view.loss_certainty) = (Some(loss.amount.count), Some(loss.certainty));
+            view.set_failover_loss(loss);
         }
         view
     }
@@ -390,8 +397,11 @@ impl AgentSnapshot {
             CopyState::Lagging if data.max_loss.is_zero() && report.streaming => {
                 let text =
                     format!("{copy_name} would not take {name} over: it is not synchronous yet");
-                let next =
-                    remedy!("wait; if it stays so, compare [ticket.data.sites] on all machines");
+                let next = if data.max_loss.unit() == Unit::Time {
+                    remedy!("wait: {}", Tierce::StatusWatch)
+                } else {
+                    remedy!("wait; if it stays so, compare [ticket.data.sites] on all machines")
+                };
                 (Cause::NoFailover, text, next)
             }
             CopyState::Lagging => {

@@ -16,7 +16,8 @@ pub struct Profile {
     /// A directory with links to further volumes. One of them that is merely full is no fault,
     /// because it may hold only a query's temporary files.
     pub tablespace_links: Option<PathBuf>,
-    /// The names of the server's processes, as in `/proc/PID/comm`.
+    /// The names of the server's processes, as in `/proc/PID/comm`. Empty if the kernel serves the
+    /// store.
     pub process_names: &'static [&'static str],
     /// The text before the data directory in the server's arguments, such as `--datadir=`.
     pub directory_option: &'static str,

@@ -36,6 +36,10 @@ impl Helper {
         let profile = profile.ok_or(Failure::Outdated)?;
         let matcher = ServerMatcher::new(self, &self.profile.directory);
         let result = match request.action {
+            // An empty list, or a kill that finds nothing, would count as proof of a stop.
+            _ if profile.process_names.is_empty() => {
+                Err(anyhow!("the store has no process; only a demotion or a reset ends it"))
+            }
             Action::ListProcesses => matcher.find_in_directory().map(Response::Processes),
             Action::Kill => Self::kill_server(&matcher, &profile, request).map(|()| Response::Done),
             _ => Err(anyhow!("it is not an action of root")),

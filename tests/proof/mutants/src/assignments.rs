@@ -35,6 +35,13 @@ pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
         Bug::AcknowledgementUnchecked => {
             ScriptedTest("a promotion needs all that was acknowledged")
         }
+        Bug::ThawsBeforeDrop | Bug::ThawsWithoutLease => {
+            ScriptedTest("DRBD thaws only with the ledger's consent and a lease")
+        }
+        Bug::AloneAtSameOffset => ScriptedTest("each period alone has its own offset"),
+        Bug::StaleDiskPromoted | Bug::ConfirmationSurvivesDetach => {
+            ScriptedTest("a disk that has not met its peer waits")
+        }
         Bug::PromisedBeforeDurable => ScriptedTest("a larger T is durable before it is promised"),
         Bug::VoteSentBeforeDurable => ScriptedTest("a sent fence vote survives a crash"),
         Bug::VoteWithoutRegistry => {

@@ -237,7 +237,7 @@ fn guest_seeing_two_state_disks_does_not_mount_root() {
     wait_for_console_line(&paris, "this shell has no ticket");
 }
 
-fn env_u64(variable: &str) -> Option<u64> {
+pub(crate) fn env_u64(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|value| value.parse().unwrap())
 }
 

@@ -52,6 +52,7 @@ impl WriteProgress {
             (MaxLoss::Log(max), _) if max.count > 0 => max.count / 4,
             (_, Unit::Bytes) => MIN_CEILING_HEADROOM_BYTES,
             (_, Unit::Transactions) => MIN_CEILING_HEADROOM_TRANSACTIONS,
+            (_, Unit::Time) => return 0, // such offsets do not count writes
         };
         let pairs = self.0.iter().zip(self.0.iter().skip(1)).rev().take(WRITE_RATE_SAMPLES - 1);
         let rates = pairs.map(|(a, b)| {

@@ -4,6 +4,7 @@
 
 mod clocks;
 mod clones;
+mod drbd;
 mod ledger;
 mod restart;
 mod rollback;
@@ -155,6 +156,26 @@ pub const RULE_TESTS: &[RuleTest] = &[
         name: "an overwritten entry causes no outage",
         rule_id: "R12",
         run: overwritten_timing_entry_causes_no_outage,
+    },
+    RuleTest {
+        name: "DRBD thaws only with the ledger's consent and a lease",
+        rule_id: "B1",
+        run: drbd::thaw_needs_consent_and_lease,
+    },
+    RuleTest {
+        name: "each period alone has its own offset",
+        rule_id: "B2",
+        run: drbd::each_period_alone_has_its_own_offset,
+    },
+    RuleTest {
+        name: "a disk that has not met its peer waits",
+        rule_id: "B3",
+        run: drbd::disk_that_has_not_met_its_peer_waits,
+    },
+    RuleTest {
+        name: "a disk loses nothing, or all since a time",
+        rule_id: "D2",
+        run: drbd::loss_is_nothing_or_all_since_a_time,
     },
     RuleTest {
         name: "stalled disks end no lease",

@@ -329,3 +329,19 @@ fn daemon_in_a_container_ends_although_the_first_process_is_frozen() {
         .unwrap();
     assert_eq!(rig.overlap_since(MonoTime(0)), Duration::ZERO);
 }
+
+#[test]
+fn leftover_processes_get_a_moment_and_no_more() {
+    let Some(rig) = start(LeasePreset::WAN, "{ on-demand = true }", "") else { return };
+    rig.grant(0).unwrap();
+    let filter = "(sleep 0.2; echo late) & exit 0";
+    assert_eq!(run_if_held(&rig, 0, filter), (Some(0), "late\n".to_owned()));
+    let stubborn = "trap '' TERM; sleep 600 & trap 'exit 4' TERM; echo up; wait";
+    let (mut command, log) = (rig.run_command(0), rig.path("stubborn"));
+    command.args(["--", "sh", "-c", stubborn]);
+    let mut process = rig.machine(0).start_process("worker", command, &log).unwrap();
+    wait_for("its start", TIMEOUT, || fs::read_to_string(&log).unwrap().contains("up\n"));
+    process.signal(Signal::SIGTERM).unwrap();
+    assert_eq!(wait_for("its end", TIMEOUT, || process.exit_status()).code(), Some(4));
+    assert_ne!(run_if_held(&rig, 0, "echo $$"), run_if_held(&rig, 0, "echo $$"));
+}

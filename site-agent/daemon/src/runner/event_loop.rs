@@ -444,15 +444,12 @@ impl RunnerTask {
                 }
             }
             RunnerCommand::Forget { ticket, name, term } => {
-                match self.bind_ticket_id(ticket, &name) {
-                    Some(index) => {
-                        self.tickets[index].pinned_deadline = None;
-                        self.step_state_machine(now, index, Input::TicketLost(term));
-                    }
-                    None => {
-                        self.bare_tickets.remove(&ticket);
-                        self.publish_bare_run(ticket);
-                    }
+                if let Some(index) = self.bind_ticket_id(ticket, &name) {
+                    self.tickets[index].pinned_deadline = None;
+                    self.step_state_machine(now, index, Input::TicketLost(term));
+                } else {
+                    self.bare_tickets.remove(&ticket);
+                    self.publish_bare_run(ticket);
                 }
             }
             RunnerCommand::Prepare { ticket, name } => {

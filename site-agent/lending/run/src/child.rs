@@ -69,9 +69,9 @@ impl Launcher {
     pub(crate) fn start(
         &self,
         kill_at: HolderTime,
-        environment: [(&str, String); 3],
+        environment: &[(&str, String)],
     ) -> Result<Run, Error> {
-        Run::spawn(self.containment, kill_at, &self.command, &environment)
+        Run::spawn(self.containment, kill_at, &self.command, environment)
             .map_err(Error::system("cannot start the command"))
     }
 
@@ -174,7 +174,9 @@ fn is_first_process() -> bool {
 /// Runs a keeper without a command. It exits with the error number of what has failed.
 fn try_namespace() -> io::Result<()> {
     let trial = Run::spawn(Containment::Namespace, now() + TRIAL_TIMEOUT, &[], &[])?;
-    match waitpid(trial.keeper, None)? {
+    let status = waitpid(trial.keeper, None)?;
+    Launcher::reap_orphans();
+    match status {
         WaitStatus::Exited(_, 0) => Ok(()),
         WaitStatus::Exited(_, errno) => Err(io::Error::from_raw_os_error(errno)),
         _ => Err(io::Error::other("the trial was killed")),

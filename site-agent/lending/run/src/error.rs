@@ -7,6 +7,7 @@ use tierce_lending::api::{ApiError, ErrorCode};
 use tierce_remedy::Tierce;
 
 pub(crate) const USAGE: u8 = 64;
+pub(crate) const TEMPORARY_FAILURE: u8 = 75;
 pub(crate) const CANNOT_EXECUTE: u8 = 126;
 pub(crate) const NO_SUCH_PROGRAM: u8 = 127;
 
@@ -17,7 +18,8 @@ pub(crate) enum Error {
     #[error("{0} is not an executable file; check its mode")]
     NotExecutable(String),
     #[error(
-        "cannot read {}: {source}; name the file with --credential, or make it at this site: {}",
+        "cannot read {}: {source}; check its owner and mode, name another with --credential, or \
+         make one at this site: {}",
         path.display(), Tierce::InviteBorrower(ticket)
     )]
     UnreadableCredential { path: PathBuf, ticket: String, source: io::Error },
@@ -54,7 +56,7 @@ impl Error {
             Self::Uncontained(_) => 107,
             Self::Unreachable(_) => 102,
             Self::Refused(error) if error.code == ErrorCode::NotFound => 105,
-            Self::Refused(error) if error.code.is_transient() => 75,
+            Self::Refused(error) if error.code.is_transient() => TEMPORARY_FAILURE,
             Self::Refused(_) => 113,
             Self::System { .. } => 1,
         }

@@ -35,8 +35,11 @@ use crate::error::{CANNOT_EXECUTE, NO_SUCH_PROGRAM, USAGE};
 use crate::now;
 
 pub(crate) const PROGRAM_NAME: &str = "tierce-keeper";
-/// How long processes may outlast a command that has ended by itself.
+/// Processes that outlast the command get SIGTERM after this time, and SIGKILL after twice as long.
+/// A filter such as `>(gzip)` has to finish its output first.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+/// Replaces that time if a stop has killed the command, which is then most likely only a shell.
+const DRAIN_GRACE: Duration = Duration::from_secs(30);
 /// How long before its timer the keeper kills all other processes of a container.
 const SWEEP_LEAD: Duration = Duration::from_millis(20);
 /// From fcntl(2). The libc crate lacks it.
@@ -142,7 +145,7 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
     };
     set_timer(&mut timer, kill_at)?;
 
-    let is_in_container = getppid() == Pid::from_raw(1);
+    let (is_in_container, outer_pid) = (getppid() == Pid::from_raw(1), getpid());
     if containment == Containment::Namespace {
         enter_namespaces()?;
     }
@@ -157,6 +160,8 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
             // The kernel refuses this if parts of the old /proc are hidden, as in a hardened unit.
             // A container then uses a process group, and keeps its own /proc.
             mount_proc().or_else(|errno| if is_in_container { Err(errno) } else { Ok(()) })?;
+            // Otherwise each run would have the number 2, and a stale PID file would look alive.
+            let _ = fs::write("/proc/sys/kernel/ns_last_pid", outer_pid.to_string());
         }
         return reap(containment, &signals.into(), &child_exits, command);
     };
@@ -266,9 +271,9 @@ fn reap(
     }
     let main_process = Pid::from_raw(command.args(args).spawn()?.id().cast_signed());
     let everybody = Pid::from_raw(if containment == Containment::Namespace { -1 } else { 0 });
-    let (mut code, mut is_stopping, mut give_up_at) = (None, false, None::<HolderTime>);
+    let (mut code, mut is_stopping, mut next_step_at) = (None, false, None::<HolderTime>);
     loop {
-        wait_until_readable(signals, child_exits, give_up_at)?;
+        wait_until_readable(signals, child_exits, next_step_at)?;
         while let Some(Instruction::Signal(signal)) = Instruction::read(signals)? {
             // A shell passes no SIGTERM on to the program that does the work.
             if matches!(signal, Signal::SIGTERM | Signal::SIGINT) {
@@ -289,14 +294,20 @@ fn reap(
             }
         };
         let Some(code) = code else { continue };
-        if !has_children || give_up_at.is_some_and(|at| now() >= at) {
+        if !has_children {
             return Ok(code);
         }
-        if !is_stopping && give_up_at.is_none() {
+        let was_killed = [Signal::SIGTERM, Signal::SIGINT].map(exit_code_for).contains(&code);
+        let grace = if is_stopping && was_killed { DRAIN_GRACE } else { LEFTOVER_GRACE };
+        if now() >= *next_step_at.get_or_insert(now() + grace) {
+            let verb = if is_stopping { "killing" } else { "stopping" };
+            let _ =
+                writeln!(io::stderr(), "tierce-run: {verb} processes that the command has left");
+            if std::mem::replace(&mut is_stopping, true) {
+                return Ok(code);
+            }
             let _ = kill(everybody, Signal::SIGTERM);
-            give_up_at = Some(now() + LEFTOVER_GRACE);
-            let message = "tierce-run: the command has ended; stopping the processes that it left";
-            let _ = writeln!(io::stderr(), "{message}");
+            next_step_at = Some(now() + LEFTOVER_GRACE);
         }
     }
 }

@@ -38,9 +38,9 @@ The command gets SIGTERM when the ticket moves or the lease runs low, and SIGKIL
 ends. Then the wait begins again. Each run has TIERCE_TICKET, TIERCE_SITE and TIERCE_TERM in its
 environment. If the command ends by itself or by your signal, its exit code is passed on.
 
-Exit codes of its own: 0 elsewhere (--if-held), 64 usage, 75 busy or not ready (--if-held), 78
-invalid credential, 102 no agent (--if-held), 105 no such ticket or file, 107 cannot contain the
-command, 113 refused, 126 cannot be run, 127 no such program.";
+Exit codes of its own: 64 usage, 78 malformed credential, 105 no such ticket or file, 107 cannot
+contain the command, 113 refused by the agent, 126 cannot be run, 127 no such program. With
+--if-held also: 0 not held here, 75 busy, not ready or cut short, 102 no agent.";
 
 /// Arguments of `tierce run`.
 #[derive(Clone, Debug, Args)]

@@ -15,7 +15,7 @@ use tierce_ticket::time::HolderTime;
 
 use crate::child::{Launcher, Run};
 use crate::client::{CallError, Client, Pace, Response};
-use crate::error::Error;
+use crate::error::{Error, TEMPORARY_FAILURE};
 use crate::keeper::exit_code_for;
 use crate::log::Log;
 use crate::{RunArgs, now};
@@ -132,6 +132,9 @@ impl Supervisor<'_> {
                 return Ok(self.exit_signal.map_or(0, exit_code_for));
             };
             let (code, was_interrupted) = self.run_command(lease, renew_interval)?;
+            if was_interrupted && self.args.if_held && code == 0 {
+                return Ok(TEMPORARY_FAILURE);
+            }
             if !was_interrupted || self.args.if_held || self.exit_signal.is_some() {
                 return Ok(code);
             }
@@ -217,7 +220,7 @@ impl Supervisor<'_> {
             ("TIERCE_SITE", self.site.clone()),
             ("TIERCE_TERM", term.to_string()),
         ];
-        let mut run = self.launcher.start(lease.kill_at(), environment)?;
+        let mut run = self.launcher.start(lease.kill_at(), &environment)?;
         if !self.args.if_held {
             self.log.write(format!("{} holds {ticket} under term {term}: starting", self.site));
         }

@@ -88,7 +88,8 @@ impl SiteState {
         let phase = self.run(ticket).map(|run| run.phase).unwrap_or_default();
         let (code, message) = match (refusal, phase) {
             (SeatRefusal::Full, _) => {
-                (ErrorCode::NoSeat, format!("all seats of {ticket} at {site} are taken"))
+                let hint = "one that was killed keeps its seat until its lease ends";
+                (ErrorCode::NoSeat, format!("other borrowers have all seats of {ticket}; {hint}"))
             }
             (SeatRefusal::Lost, _) => {
                 (ErrorCode::SeatLost, "the seat has expired, or was returned".to_owned())

@@ -199,7 +199,6 @@ impl ClusterBuilder {
             .fold(self, |this, port| this.with_setting("api", format!("0.0.0.0:{port}")))
     }
 
-    #[must_use]
     pub fn private_ocf_root(self) -> Self {
         self.with_setting("ocf-root", "{dir}/ocf")
     }

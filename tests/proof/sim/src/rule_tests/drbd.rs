@@ -195,7 +195,9 @@ pub(super) fn disk_that_has_not_met_its_peer_waits() {
         if has_dropped_peer {
             pair.report(0, PRIMARY_CUT_OFF);
         }
-        states.iter().for_each(|text| pair.observe(site, text));
+        for text in states {
+            pair.observe(site, text);
+        }
         assert!(pair.try_promotion(site) == by_itself, "wrong takeover after {states:?}");
         if !by_itself {
             pair.accept_loss(site, ANY_LOSS);

@@ -76,3 +76,23 @@ pub struct CopyFacts {
     /// Changes when a copy's task must react at once, for example to a new holder or primary.
     pub state_hash: u64,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_view_has_the_start_of_a_loss_in_time() {
+        for (amount, expected) in [
+            (Unit::Time.amount(0), Some(0)),
+            (LogAmount::since(1_893_456_000), Some(1_893_456_000)),
+            (Unit::Time.amount(u64::MAX), None),
+            (Unit::Bytes.amount(7), Some(7)),
+        ] {
+            let loss = Loss { amount, certainty: Certainty::Bound };
+            let mut view = CopyView { unit: amount.unit, ..CopyView::default() };
+            view.set_failover_loss(loss);
+            assert_eq!((view.loss, view.failover_loss()), (expected, expected.map(|_| loss)));
+        }
+    }
+}

@@ -47,7 +47,7 @@ impl LogAmount {
         Unit::Time.amount(end.saturating_sub(unix_seconds).max(1))
     }
 
-    /// The time at which a loss begins. `None` for other units, for no loss, and for an unknown one.
+    /// The time at which a loss begins. `None` for other units, no loss, or an unknown one.
     pub fn start_time(self) -> Option<Timestamp> {
         (self.unit == Unit::Time && self.count > 0).then_some(())?;
         let start = Timestamp::MAX.as_second().unsigned_abs().checked_sub(self.count)?;

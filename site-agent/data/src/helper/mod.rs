@@ -104,3 +104,29 @@ impl Helper {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tierce_driver_protocol::StoreSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_kill_proves_nothing_for_a_store_without_processes() {
+        let store = StoreSpec {
+            driver: "drbd".to_owned(),
+            params: [("resource".to_owned(), "r0".to_owned())].into(),
+            local_copy: "paris".parse().unwrap(),
+            addresses: [].into(),
+            stuck_timeout: Duration::MAX,
+            is_trial: false,
+        };
+        let helper = Helper::new(crate::select_driver(&store).unwrap().0).unwrap();
+        for action in [Action::Kill, Action::ListProcesses] {
+            let reply = helper.execute(&Request::new(store.clone(), action, Duration::MAX));
+            assert!(matches!(reply, Err(Failure::Failed(_))), "{reply:?}");
+        }
+    }
+}

@@ -133,9 +133,7 @@ impl DiskPair {
             self.run(site, "touch /var/lib/is-set-up; sync");
             self.guest(site).spawn_in_background("setsid tierce-agent run").unwrap();
         }
-        self.wait("the grant", || {
-            self.guest(0).run("tierce tickets grant files --to paris --yes")
-        });
+        self.wait("the grant", || self.guest(0).run("tierce tickets grant files --to paris --yes"));
     }
 
     fn disk_path(&self, site: usize, kind: &str) -> PathBuf {
@@ -248,9 +246,8 @@ impl DiskPair {
         self.wait("a synchronous standby", || {
             let holder = self.wait_for_write(None, MonoTime::now()).site;
             let command = "[ $(grep -c UpToDate/UpToDate /proc/drbd) = 2 ] && tierce status";
-            let is_healthy = |text: &String| {
-                text.contains("synchronous") && text.contains("nothing to do")
-            };
+            let is_healthy =
+                |text: &String| text.contains("synchronous") && text.contains("nothing to do");
             ok_if(self.try_run(holder, command).1, is_healthy).map(|_| holder)
         })
     }

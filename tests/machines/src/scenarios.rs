@@ -66,7 +66,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         &["tests/machines/pages/data-maintenance-before.md", "docs/data-maintenance.md"],
     ),
     ("mariadb", &["docs/mariadb.md"]),
-    ("drbd", &["docs/drbd.md"]),
+    ("drbd", &["docs/drbd.md", "tests/machines/pages/drbd-after.md"]),
     ("data-setup-nodes", &["tests/machines/pages/data-setup-nodes.md"]),
     ("data-nodes", &["docs/data-nodes.md"]),
     ("slow-stops", &["tests/machines/pages/slow-stops.md"]),

@@ -1,9 +1,11 @@
-//! Reads and writes the block devices. All calls but `read_state` may block.
+//! Reads and writes the block devices. Calls may block, except for the state and the probe.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use nix::libc::{O_DIRECT, O_DSYNC};
 use nix::sys::statvfs::statvfs;
@@ -18,6 +20,34 @@ const COPY_CHUNK_BYTES: usize = 1 << 20;
 
 #[repr(align(4096))]
 struct AlignedBlock([u8; STAMP_BYTES]);
+
+/// Reads a block of each backing disk, one round at a time. A write through DRBD would also wait
+/// for the peer. DRBD itself handles a disk that returns errors.
+#[derive(Default)]
+pub(crate) struct DiskProbe(Option<(Instant, JoinHandle<()>)>);
+
+impl DiskProbe {
+    /// Returns the time for which the current round has hung, and starts one if none runs.
+    pub(crate) fn stall_time(&mut self, disks: Vec<String>) -> Duration {
+        if let Some((start, _)) = self.0.as_ref().filter(|(_, round)| !round.is_finished()) {
+            return start.elapsed();
+        }
+        let read_all = move || {
+            for disk in disks {
+                let file = File::options().read(true).custom_flags(O_DIRECT).open(disk);
+                let _ = file.and_then(|mut file| file.read(&mut AlignedBlock([0; STAMP_BYTES]).0));
+            }
+        };
+        self.0 = std::thread::Builder::new().spawn(read_all).ok().map(|t| (Instant::now(), t));
+        Duration::ZERO
+    }
+}
+
+/// Names the devices that are stacked on a volume, as by LVM or multipathd.
+pub(crate) fn list_holders(minor: u32) -> Vec<String> {
+    let entries = fs::read_dir(format!("/sys/block/drbd{minor}/holders")).into_iter().flatten();
+    entries.flatten().map(|entry| entry.file_name().display().to_string()).collect()
+}
 
 /// Returns `None` if the kernel's module is not loaded.
 pub(crate) fn read_proc_drbd() -> Result<Option<String>> {

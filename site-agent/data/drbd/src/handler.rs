@@ -14,6 +14,7 @@ pub const FENCE_PEER_COMMAND: &str = "drbd-fence-peer";
 /// Tells DRBD that the peer will not be promoted. DRBD keeps its writes frozen after status 1.
 const PEER_IS_OUTDATED: u8 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Waits until the resource in `DRBD_RESOURCE` may go on alone, or until that is ruled out.
 pub fn run_fence_peer_handler() -> ExitCode {
@@ -40,10 +41,12 @@ fn wait_for_consent() -> Result<()> {
             FenceDecision::Refuse => bail!("{resource} may not go on alone"),
             FenceDecision::Wait => std::thread::sleep(POLL_INTERVAL),
             FenceDecision::AllowPromotion => return Ok(()),
-            FenceDecision::StepAndThaw => {
-                records.advance(Stamp::alone)?;
-                // The step has waited for a disk, and the lease may have ended meanwhile.
-                if decide()? == FenceDecision::StepAndThaw {
+            FenceDecision::StepAndResume => {
+                // DRBD calls the handler only once, so it must outlast a full disk.
+                if records.advance(Stamp::alone).is_err() {
+                    std::thread::sleep(STEP_RETRY_DELAY);
+                } else if decide()? == FenceDecision::StepAndResume {
+                    // The step has waited for a disk, and the lease could have ended meanwhile.
                     return Ok(());
                 }
             }

@@ -13,8 +13,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use tierce_drbd_rules::{
-    Authority, Confirmation, DiskFacts, DiskState, Link, ResourceState, Settings, Stamp,
-    version_problem,
+    Authority, Confirmation, ConnectionState, DiskFacts, DiskState, FenceDecision, ResourceState,
+    Settings, Stamp, decide_fencing, version_problem,
 };
 use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, timestamp};
 use tierce_driver_api::{
@@ -23,17 +23,17 @@ use tierce_driver_api::{
 };
 use tierce_driver_protocol::OWNER_ENV_VAR;
 use tierce_sys::clock::unix_time;
-use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, Unit};
+use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, Unit};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::device::{read_proc_drbd, read_state};
+use crate::device::{DiskProbe, read_proc_drbd, read_state};
 pub use crate::handler::{FENCE_PEER_COMMAND, run_fence_peer_handler};
 use crate::records::{Permit, Record, Records, StampProgress};
 
 /// Reading the settings starts programs, so observations share the result for this long.
 const SETTINGS_MAX_AGE: Duration = Duration::from_secs(5);
 /// A handler that has the ledger's consent needs much less than this to thaw the writes.
-const THAW_TIMEOUT: Duration = Duration::from_secs(5);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 /// A planned demotion waits this long for its last stamp.
 const FINAL_STAMP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A stamp's write or udev can hold a device open for a moment.
@@ -56,8 +56,9 @@ pub struct Drbd {
     records: Records,
     live: RefCell<Option<LiveSettings>>,
     /// Since when the writes are frozen although the ledger has dropped the peer.
-    frozen_since: Cell<Option<Instant>>,
+    suspended_since: Cell<Option<Instant>>,
     connection_attempts: Cell<u32>,
+    disk_probe: RefCell<DiskProbe>,
 }
 
 fn resource_name(spec: &StoreSpec) -> Result<&str> {
@@ -73,7 +74,7 @@ fn refresh_stamp(records: &Records) -> Result<()> {
     let _lock = records.lock(Record::StampWriteLock)?;
     let Some(Permit { minors, .. }) = records.read(Record::Permit)? else { return Ok(()) };
     let now = unix_time().as_secs();
-    let state = read_state(&minors)?.filter(|state| state.is_primary && !state.is_frozen);
+    let state = read_state(&minors)?.filter(|state| state.is_primary && !state.is_suspended);
     let (Some(state), Some(minor)) = (state, minors.last()) else { return Ok(()) };
     let stamp = records.advance(|stamp| stamp.refreshed(&state, now))?;
     device::write_stamp(*minor, &stamp)?;
@@ -184,20 +185,55 @@ impl Drbd {
     /// Returns a problem that only a series of observations shows.
     fn lasting_problem(&self, facts: &DiskFacts) -> Option<String> {
         let (state, resource) = (&facts.state, &self.resource);
-        let is_overdue = state.is_primary && state.is_frozen && !facts.awaits_peer;
-        self.frozen_since.update(|since| is_overdue.then(|| since.unwrap_or_else(Instant::now)));
-        if state.is_complete() || !state.is_readable() {
+        let is_overdue = state.is_primary && state.is_suspended && !facts.awaits_peer;
+        self.suspended_since.update(|since| is_overdue.then(|| since.unwrap_or_else(Instant::now)));
+        if state.connection == ConnectionState::Connected {
             self.connection_attempts.take();
+        } else if state.connection == ConnectionState::StandAlone && !state.is_consistent() {
+            // Such a copy counts as stopped, and its start runs in another process.
+            self.connection_attempts.update(|count| count.saturating_add(1));
         }
-        if self.frozen_since.get().is_some_and(|since| since.elapsed() > THAW_TIMEOUT) {
-            return Some(format!(
-                "the fence-peer handler has left all writes frozen; if this site holds the \
-                 ticket: drbdadm resume-io {resource}"
-            ));
+        if self.is_resume_overdue() {
+            return Some(format!("the writes of {resource} are suspended; dmesg says why"));
         }
         (self.connection_attempts.get() >= MAX_REFUSED_CONNECTIONS).then(|| {
-            "DRBD refuses the connection, as after a split brain; dmesg says why".to_owned()
+            "DRBD does not connect, as after a split brain or with unequal disks; dmesg says why"
+                .to_owned()
         })
+    }
+
+    fn is_resume_overdue(&self) -> bool {
+        self.suspended_since.get().is_some_and(|since| since.elapsed() > RESUME_TIMEOUT)
+    }
+
+    /// Takes the place of a handler that has failed, by the same rules. DRBD never calls it again.
+    async fn resume_if_allowed(&self, permit: &Permit) -> Result<()> {
+        let is_allowed = || -> Result<bool> {
+            let awaits_peer = self.records.exists(Record::AwaitsPeer)?;
+            Ok(read_state(&permit.minors)?.is_some_and(|state| {
+                state.is_suspended
+                    && state.peer_disk == DiskState::Unknown
+                    && decide_fencing(&state, permit.authority(), awaits_peer)
+                        == FenceDecision::StepAndResume
+            }))
+        };
+        if is_allowed()? {
+            self.with_records(|records| records.advance(Stamp::alone)).await?;
+            if is_allowed()? {
+                for minor in &permit.minors {
+                    drbdsetup(&["resume-io"], *minor).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A connection takes its settings from the files, and a split-brain policy acts at once (B5).
+    async fn require_safe_files(&self) -> Result<()> {
+        match self.find_problems(&self.read_file_settings().await?).await?.pop() {
+            Some(problem) => bail!(problem),
+            None => Ok(()),
+        }
     }
 
     async fn promote_volumes(&self, minors: &[u32], may_force: bool) -> Result<()> {
@@ -205,7 +241,7 @@ impl Drbd {
         if may_force {
             // Without a link, no resync can make the disk inconsistent after this check.
             self.drbdadm(&["disconnect", "--force"]).await?;
-            ensure!(read_state(minors)?.is_some_and(|s| s.is_readable()), "it is inconsistent");
+            ensure!(read_state(minors)?.is_some_and(|s| s.is_consistent()), "it is inconsistent");
             action.push("--force");
         }
         for minor in minors {
@@ -215,8 +251,10 @@ impl Drbd {
     }
 
     async fn connect_if_standalone(&self, minors: &[u32]) -> Result<bool> {
-        let is_standalone = read_state(minors)?.is_some_and(|s| s.link == Link::StandAlone);
+        let is_standalone =
+            read_state(minors)?.is_some_and(|s| s.connection == ConnectionState::StandAlone);
         if is_standalone {
+            self.require_safe_files().await?;
             self.drbdadm(&["connect"]).await?;
         }
         Ok(is_standalone)
@@ -243,8 +281,9 @@ impl Driver for Drbd {
             spec,
             resource,
             live: RefCell::default(),
-            frozen_since: Cell::default(),
+            suspended_since: Cell::default(),
             connection_attempts: Cell::default(),
+            disk_probe: RefCell::default(),
         })
     }
 
@@ -256,7 +295,7 @@ impl Driver for Drbd {
         };
         let progress = if before.is_primary && records.exists(Record::Permit)? {
             Some(records.read_progress()?)
-        } else if before.is_readable() {
+        } else if before.is_consistent() {
             Some(self.read_stamp(&live.settings).await?)
         } else {
             None
@@ -281,6 +320,10 @@ impl Driver for Drbd {
         };
         let mut observation = facts.to_observation(&self.resource);
         observation.problem = self.lasting_problem(&facts).or(observation.problem);
+        let disks = live.settings.volumes.into_values().filter_map(|volume| volume.disk).collect();
+        if self.disk_probe.borrow_mut().stall_time(disks) >= self.spec.stuck_timeout {
+            observation.health = StoreHealth::Stuck;
+        }
         Ok(observation)
     }
 
@@ -304,6 +347,9 @@ impl Driver for Drbd {
 
     async fn reconcile(&self) -> Result<()> {
         let Some(permit) = self.records.read::<Permit>(Record::Permit)? else { return Ok(()) };
+        if self.is_resume_overdue() {
+            self.resume_if_allowed(&permit).await?;
+        }
         self.with_records(refresh_stamp).await?;
         // A returning peer would thaw the writes (B4).
         if permit.authority() == Authority::LeaseHeld {
@@ -316,10 +362,7 @@ impl Driver for Drbd {
         if read_proc_drbd()?.is_none() {
             run(Command::new("modprobe").arg("drbd")).await?;
         }
-        // An automatic split-brain policy would act as soon as the link is up (B5).
-        if let Some(problem) = self.find_problems(&self.read_file_settings().await?).await?.pop() {
-            bail!(problem);
-        }
+        self.require_safe_files().await?;
         self.with_records(Records::create_durable_dir).await?;
         self.records.set(Record::Confirmation, false)?;
         self.drbdadm(&["adjust"]).await.map(drop)
@@ -340,7 +383,8 @@ impl Driver for Drbd {
         Ok(())
     }
 
-    /// Keeps the link to a demoted peer, so that a planned move needs no resync.
+    /// This is DRBD's `disconnect`, not its `detach`. It keeps the link to a demoted peer, so that
+    /// a planned move needs no resync.
     async fn detach(&self) -> Result<DetachOutcome> {
         self.records.set(Record::FollowsPeer, false)?;
         if self.inspect(SETTINGS_MAX_AGE).await?.is_some_and(|(_, state)| state.is_peer_primary) {
@@ -355,7 +399,7 @@ impl Driver for Drbd {
         if let Some(problem) = live.problem {
             bail!(problem);
         }
-        ensure!(state.is_readable(), "its disk is {}", state.disk);
+        ensure!(state.is_consistent(), "its disk is {}", state.disk);
         let variable = |name| std::env::var(name).context("only the agent, as root, can promote");
         let minors = live.settings.minors();
         let permit = Permit {
@@ -367,7 +411,7 @@ impl Driver for Drbd {
         let was_reported_stale =
             self.records.read(Record::Confirmation)? != Some(Confirmation::Confirmed);
         let may_force = state.disk == DiskState::Outdated
-            && state.link != Link::Connected
+            && state.connection != ConnectionState::Connected
             && was_reported_stale;
         self.records.write(Record::Progress, &self.read_stamp(&live.settings).await?)?;
         let step = move |records: &Records| {
@@ -402,6 +446,8 @@ impl Driver for Drbd {
             let mut attempts = 1;
             while let Err(error) = drbdsetup(&["secondary"], minor).await {
                 if attempts == DEMOTION_ATTEMPTS {
+                    let holders = device::list_holders(minor).join(", ");
+                    ensure!(holders.is_empty(), "{holders} holds drbd{minor}; see docs/drbd.md");
                     return Err(error);
                 }
                 attempts += 1;
@@ -423,7 +469,8 @@ impl Driver for Drbd {
     async fn seed(&self, _source: &Peer) -> Result<SavedData> {
         if let Some((_, state)) = self.inspect(Duration::ZERO).await? {
             ensure!(!state.is_primary, "it is the primary");
-            let is_only_disk = state.link == Link::Connected && state.peer_disk < state.disk;
+            let is_only_disk =
+                state.connection == ConnectionState::Connected && state.peer_disk < state.disk;
             ensure!(!is_only_disk, "the primary depends on this disk");
         }
         let volumes = self.read_file_settings().await?.volumes.into_values();

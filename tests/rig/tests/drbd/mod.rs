@@ -40,6 +40,8 @@ enum Fault {
     SourcePowerDuringResync,
     TargetPowerDuringResync,
     PromotionByHand,
+    /// DRBD's link fails while its file has no handler.
+    MissingHandler,
     /// Loses writes on purpose, so it is not among the random faults.
     AcceptedLoss,
 }
@@ -116,14 +118,12 @@ impl FaultRun {
 
     /// Like a write error, a forced detach leaves DRBD's metadata as it was.
     fn fail_disk(&mut self, site: usize) {
-        let volumes = self.random.pick(&["r0", "r0/0", "r0/1"]);
+        let volumes = self.random.pick(&["r0", "r0/0", "r0/99"]);
         self.pair.run(site, &format!("drbdadm detach --force {volumes}"));
     }
 
     fn restore_disk(&self, site: usize) {
-        let attach = "for v in 0 1; do
-            ! drbdadm dstate r0/$v | grep -q ^Diskless || drbdadm attach r0/$v; done";
-        self.pair.run(site, attach);
+        self.pair.run(site, "drbdadm adjust r0");
     }
 
     fn signal_agent(&self, site: usize, signal: &str) {
@@ -177,6 +177,13 @@ impl FaultRun {
             Fault::ReplicationCut => {
                 self.pair.cut(self.random.index(2), &[Replication]);
                 self.expect_primary_to_go_on_alone();
+            }
+            Fault::MissingHandler => {
+                self.pair.run(primary, "cp /etc/drbd.conf /tmp; sed -i /handlers/d /etc/drbd.conf");
+                self.pair.cut(primary, &[Replication]);
+                self.pair.wait_for_output(primary, "dmesg", "fence-peer helper broken");
+                self.pair.wait_for_write(Some(primary), MonoTime::now());
+                self.pair.run(primary, "cp /tmp/drbd.conf /etc");
             }
             Fault::ArbitratorCut => {
                 self.pair.cut(self.random.index(2), &[Arbitrator]);
@@ -331,6 +338,7 @@ fn guests_with_drbd_survive_fixed_faults() {
         Fault::ReplicationCutThenPrimaryPower,
         Fault::UnreportedStandbyDisk,
         Fault::PrimaryDisk,
+        Fault::MissingHandler,
         Fault::AcceptedLoss,
     ] {
         run.inject_and_verify(fault);

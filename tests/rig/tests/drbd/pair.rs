@@ -24,7 +24,7 @@ resource r0 {
   disk { fencing resource-and-stonith; c-plan-ahead 0; resync-rate 50M; }
   handlers { fence-peer "/usr/local/bin/tierce-driver drbd-fence-peer"; }
   volume 0 { device minor 0; disk /dev/vdb; meta-disk internal; }
-  volume 1 { device minor 1; disk /dev/vdc; meta-disk internal; }
+  volume 99 { device minor 1; disk /dev/vdc; meta-disk internal; }
   on paris { address 10.78.0.1:7788; }
   on rome { address 10.78.0.2:7788; }
 }
@@ -124,7 +124,7 @@ impl DiskPair {
             pair.run(site, "drbdadm create-md --force r0 && drbdadm up r0");
         }
         pair.wait_for_output(0, "drbdadm cstate r0", "Connected\nConnected");
-        pair.run(0, "for v in 0 1; do drbdadm new-current-uuid --clear-bitmap r0/$v; done");
+        pair.run(0, "for v in 0 99; do drbdadm new-current-uuid --clear-bitmap r0/$v; done");
         pair
     }
 

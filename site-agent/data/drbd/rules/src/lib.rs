@@ -10,13 +10,17 @@ mod stamp;
 mod status;
 
 use serde::{Deserialize, Serialize};
-use tierce_ticket::data::{CopyRole, Freshness, StandbyName, StoreHealth, StoreObservation};
+use tierce_ticket::data::{
+    CopyRole, Freshness, StandbyName, StoreHealth, StoreObservation, WarningKind,
+};
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::mutants::{Bug, is_active};
 
 pub use crate::settings::{Settings, Volume};
 pub use crate::stamp::{ForeignDataError, PendingStamp, STAMP_BYTES, Stamp};
-pub use crate::status::{DiskState, Link, ParseStatusError, ResourceState, version_problem};
+pub use crate::status::{
+    ConnectionState, DiskState, ParseStatusError, ResourceState, version_problem,
+};
 
 /// How far a disk has met its peer since it was attached (B3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +42,7 @@ impl Confirmation {
         }
         match (self, stamp) {
             (Self::Confirmed, _) | (_, None) => self,
-            _ if !state.is_complete() => self,
+            _ if !state.is_in_sync() => self,
             _ if !state.is_peer_primary => Self::Confirmed,
             (Self::AwaitsNewStamp(old), Some(new)) if old != new.complete_at => Self::Confirmed,
             (_, Some(stamp)) => Self::AwaitsNewStamp(stamp.complete_at),
@@ -70,18 +74,24 @@ impl DiskFacts {
         let (state, is_safe) = (&self.state, self.unsafe_setting.is_none());
         let lacks_disk = matches!(state.disk, DiskState::Diskless | DiskState::Failed);
         let disk_problem = lacks_disk.then(|| {
-            format!("DRBD has detached a disk; repair it, then: drbdadm attach {resource}")
+            format!("DRBD has detached a disk; repair it, then: drbdadm adjust {resource}")
         });
         let peer = StandbyName::from(self.peer.clone());
         let mut observation = StoreObservation {
             problem: disk_problem.or_else(|| self.unsafe_setting.clone()),
             ..StoreObservation::default()
         };
-        let Some(stamp) = self.stamp.filter(|_| state.is_primary || state.is_readable()) else {
-            observation.role = match state.link {
+        if state.has_differences {
+            let text = format!(
+                "DRBD has found blocks that differ; at the standby: drbdadm disconnect {resource}"
+            );
+            observation.warnings.insert(WarningKind::Other, text);
+        }
+        let Some(stamp) = self.stamp.filter(|_| state.is_primary || state.is_consistent()) else {
+            observation.role = match state.connection {
                 _ if state.is_primary => CopyRole::Unknown,
-                Link::StandAlone => CopyRole::Stopped,
-                Link::Connecting | Link::Connected => CopyRole::Starting,
+                ConnectionState::StandAlone => CopyRole::Stopped,
+                ConnectionState::Connecting | ConnectionState::Connected => CopyRole::Starting,
             };
             return observation;
         };
@@ -124,7 +134,7 @@ pub enum FenceDecision {
     /// The promotion may go on. It has already taken its step (B2).
     AllowPromotion,
     /// The offset must grow on the local disk, and then the writes go on (B2).
-    StepAndThaw,
+    StepAndResume,
 }
 
 /// What entitles a primary to go on alone.
@@ -145,10 +155,12 @@ pub fn decide_fencing(
     let is_allowed = (authority == Authority::LeaseHeld || is_active(Bug::ThawsWithoutLease))
         && (!awaits_peer || is_active(Bug::ThawsBeforeDrop));
     match (is_allowed, state.is_primary) {
-        _ if authority == Authority::NotPromoted || state.link == Link::Connected => {
+        _ if authority == Authority::NotPromoted
+            || state.connection == ConnectionState::Connected =>
+        {
             FenceDecision::Refuse
         }
-        (true, true) => FenceDecision::StepAndThaw,
+        (true, true) => FenceDecision::StepAndResume,
         (true, false) => FenceDecision::AllowPromotion,
         (false, true) => FenceDecision::Wait,
         (false, false) => FenceDecision::Refuse,

@@ -13,9 +13,11 @@ const NET_REQUIREMENTS: [Requirement; 6] = [
     ("after-sb-2pri", "disconnect", "disconnect", "net"),
     ("rr-conflict", "disconnect", "disconnect", "net"),
 ];
-const DISK_REQUIREMENTS: [Requirement; 2] = [
+const DISK_REQUIREMENTS: [Requirement; 4] = [
     ("fencing", "dont-care", "resource-and-stonith", "disk"),
     ("on-io-error", "detach", "detach", "disk"),
+    ("disk-flushes", "yes", "yes", "disk"),
+    ("md-flushes", "yes", "yes", "disk"),
 ];
 
 type Options = BTreeMap<String, String>;
@@ -115,7 +117,7 @@ impl Settings {
         if self.stamp_volume().is_none() {
             problems.push(
                 "DRBD has no volume for the stamp; add a blank disk of 4 MiB as the last one: \
-                 volume 1 { device minor 1; disk DEVICE; meta-disk internal; }"
+                 volume 99 { device minor 1; disk DEVICE; meta-disk internal; }"
                     .to_owned(),
             );
         }
@@ -182,7 +184,8 @@ resource r0 {
             (file("resource-and-stonith", "resource-only"), fencing),
             (file("vdb internal --fencing=resource-and-stonith", "vdb internal"), fencing),
             (file("internal --", "internal --on-io-error=pass_on --"), "on-io-error detach;"),
-            (file("new-minor r0 5 1", ""), "volume 1 {"),
+            (file("new-minor r0 5 1", ""), "volume 99 {"),
+            (file("internal --", "internal --md-flushes=no --"), "md-flushes yes;"),
             (live("ping-int 2", "protocol B"), "net { protocol C; }"),
             (live("ping-int 2", "allow-two-primaries"), "allow-two-primaries no;"),
             (live("fencing resource-and-stonith;", ""), fencing),

@@ -83,7 +83,7 @@ impl Stamp {
     /// when a disk is lost, so this begins that period alone.
     #[must_use]
     pub fn refreshed(self, state: &ResourceState, now: u64) -> Self {
-        if state.is_complete() {
+        if state.is_in_sync() {
             Self { complete_at: now, is_alone: false, ..self }
         } else if self.is_alone {
             self

@@ -20,7 +20,7 @@ tierce_ticket::keywords! {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Link {
+pub enum ConnectionState {
     /// DRBD does not try to connect.
     StandAlone,
     Connecting,
@@ -33,11 +33,13 @@ pub struct ResourceState {
     /// At least one volume is primary.
     pub is_primary: bool,
     pub is_peer_primary: bool,
-    pub link: Link,
+    pub connection: ConnectionState,
     pub disk: DiskState,
     pub peer_disk: DiskState,
     /// DRBD completes no write.
-    pub is_frozen: bool,
+    pub is_suspended: bool,
+    /// Blocks are marked as out of sync although no resync runs, as after a verification.
+    pub has_differences: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,49 +56,55 @@ impl ResourceState {
         let mut volumes = Vec::new();
         for minor in minors {
             let prefix = format!("{minor}: ");
-            let line = proc_drbd.lines().find_map(|line| line.trim_start().strip_prefix(&prefix));
+            let mut lines = proc_drbd.lines().map(str::trim_start);
+            let line = lines.find_map(|line| line.strip_prefix(&prefix));
             if let Some(line) = line.filter(|line| !line.contains("Unconfigured")) {
-                volumes.push(Self::parse_volume(line).ok_or(ParseStatusError(*minor))?);
+                let volume = Self::parse_volume(line, lines.next().unwrap_or_default());
+                volumes.push(volume.ok_or(ParseStatusError(*minor))?);
             }
         }
         let lacks_volume = volumes.len() < minors.len();
         let state = volumes.into_iter().reduce(|a, b| Self {
             is_primary: a.is_primary || b.is_primary,
             is_peer_primary: a.is_peer_primary || b.is_peer_primary,
-            link: a.link.min(b.link),
+            connection: a.connection.min(b.connection),
             disk: a.disk.min(b.disk),
             peer_disk: a.peer_disk.min(b.peer_disk),
-            is_frozen: a.is_frozen || b.is_frozen,
+            is_suspended: a.is_suspended || b.is_suspended,
+            has_differences: a.has_differences || b.has_differences,
         });
         Ok(state.map(|s| if lacks_volume { Self { disk: DiskState::Diskless, ..s } } else { s }))
     }
 
-    fn parse_volume(line: &str) -> Option<Self> {
+    fn parse_volume(line: &str, counters: &str) -> Option<Self> {
         let field = |label| line.split_whitespace().find_map(|word| word.strip_prefix(label));
         let (role, peer_role) = field("ro:")?.split_once('/')?;
         let (disk, peer_disk) = field("ds:")?.split_once('/')?;
-        let link = match (field("cs:")?, peer_role) {
-            ("StandAlone", _) => Link::StandAlone,
-            (_, "Unknown") => Link::Connecting,
-            _ => Link::Connected,
+        let connection = match (field("cs:")?, peer_role) {
+            ("StandAlone", _) => ConnectionState::StandAlone,
+            (_, "Unknown") => ConnectionState::Connecting,
+            _ => ConnectionState::Connected,
         };
         Some(Self {
             is_primary: role != "Secondary",
             is_peer_primary: peer_role == "Primary",
-            link,
+            connection,
             disk: disk.parse().ok()?,
             peer_disk: peer_disk.parse().ok()?,
-            is_frozen: line.split_whitespace().last()?.starts_with('s'),
+            is_suspended: line.split_whitespace().last()?.starts_with('s'),
+            has_differences: field("cs:") == Some("Connected")
+                && (disk, peer_disk) == ("UpToDate", "UpToDate")
+                && counters.split_once("oos:").is_some_and(|(_, kib)| kib.trim() != "0"),
         })
     }
 
     /// Returns true if each write reaches both disks, and both have all earlier ones.
-    pub fn is_complete(&self) -> bool {
+    pub fn is_in_sync(&self) -> bool {
         self.disk == DiskState::UpToDate && self.peer_disk == DiskState::UpToDate
     }
 
     /// Returns true if the local disk holds the data of one moment, however old.
-    pub fn is_readable(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         self.disk >= DiskState::Outdated
     }
 }
@@ -125,13 +133,30 @@ mod tests {
     #[test]
     fn the_worst_volume_decides() {
         let parse = |minors: &[u32]| ResourceState::parse(PROC_DRBD, minors);
-        assert!(parse(&[1]).unwrap().unwrap().is_complete());
+        assert!(parse(&[1]).unwrap().unwrap().is_in_sync());
         assert_eq!(parse(&[0, 1]).unwrap().unwrap().disk, DiskState::Inconsistent);
         assert_eq!(parse(&[1, 2]).unwrap().unwrap().disk, DiskState::Diskless);
         assert_eq!(parse(&[2, 3]), Ok(None));
         assert_eq!(parse(&[1, 11]), Err(ParseStatusError(11)));
         let cut_off = parse(&[10]).unwrap().unwrap();
-        assert!(cut_off.is_primary && cut_off.is_frozen && cut_off.link == Link::Connecting);
+        assert!(
+            cut_off.is_primary
+                && cut_off.is_suspended
+                && cut_off.connection == ConnectionState::Connecting
+        );
+    }
+
+    #[test]
+    fn only_blocks_that_no_resync_covers_are_differences() {
+        for (connection, kib, expected) in
+            [("Connected", 0, false), ("Connected", 4, true), ("SyncSource", 4, false)]
+        {
+            let text = format!(
+                "0: cs:{connection} ro:Primary/Secondary ds:UpToDate/UpToDate C r-----\n oos:{kib}"
+            );
+            let state = ResourceState::parse(&text, &[0]).unwrap().unwrap();
+            assert_eq!(state.has_differences, expected, "{text}");
+        }
     }
 
     #[test]

@@ -131,10 +131,10 @@ impl DiskPair {
 
 pub(super) fn thaw_needs_consent_and_lease() {
     use Authority::{LeaseEnded, LeaseHeld, NotPromoted};
-    use FenceDecision::{AllowPromotion, Refuse, StepAndThaw, Wait};
+    use FenceDecision::{AllowPromotion, Refuse, StepAndResume, Wait};
     for (text, authority, awaits_peer, expected) in [
         (PRIMARY_CUT_OFF, LeaseHeld, true, Wait),
-        (PRIMARY_CUT_OFF, LeaseHeld, false, StepAndThaw),
+        (PRIMARY_CUT_OFF, LeaseHeld, false, StepAndResume),
         (PRIMARY_CUT_OFF, LeaseEnded, false, Wait),
         (PRIMARY_CUT_OFF, NotPromoted, false, Refuse),
         (PRIMARY, LeaseHeld, false, Refuse),

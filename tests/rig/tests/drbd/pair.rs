@@ -133,7 +133,9 @@ impl DiskPair {
             self.run(site, "touch /var/lib/is-set-up; sync");
             self.guest(site).spawn_in_background("setsid tierce-agent run").unwrap();
         }
-        self.wait("the grant", || self.guest(0).run("tierce tickets grant files --to paris --yes"));
+        Self::wait("the grant", || {
+            self.guest(0).run("tierce tickets grant files --to paris --yes")
+        });
     }
 
     fn disk_path(&self, site: usize, kind: &str) -> PathBuf {
@@ -154,12 +156,12 @@ impl DiskPair {
         output
     }
 
-    pub(super) fn wait<O: Observation>(&self, what: &str, poll: impl FnMut() -> O) -> O::Value {
+    pub(super) fn wait<O: Observation>(what: &str, poll: impl FnMut() -> O) -> O::Value {
         Wait::new(what, TIMEOUT).with_interval(Duration::from_secs(1)).until(poll)
     }
 
     pub(super) fn wait_for_output(&self, site: usize, command: &str, text: &str) -> String {
-        self.wait(&format!("`{command}` prints {text:?} at {}", SITES[site]), || {
+        Self::wait(&format!("`{command}` prints {text:?} at {}", SITES[site]), || {
             ok_if(self.try_run(site, command).1, |output| output.contains(text))
         })
     }
@@ -235,7 +237,7 @@ impl DiskPair {
 
     /// Returns the first write after `start` that `site`, or any site, has acknowledged.
     pub(super) fn wait_for_write(&self, site: Option<usize>, start: MonoTime) -> Acknowledgement {
-        self.wait(&format!("a write at {:?}", site.map(|site| SITES[site])), || {
+        Self::wait(&format!("a write at {:?}", site.map(|site| SITES[site])), || {
             let mut writes = self.acknowledgements().into_iter();
             writes.find(|write| write.at > start && site.is_none_or(|site| site == write.site))
         })
@@ -243,7 +245,7 @@ impl DiskPair {
 
     /// Waits until one site writes and the other could take over. Returns the former.
     pub(super) fn wait_until_healthy(&self) -> usize {
-        self.wait("a synchronous standby", || {
+        Self::wait("a synchronous standby", || {
             let holder = self.wait_for_write(None, MonoTime::now()).site;
             let command = "[ $(grep -c UpToDate/UpToDate /proc/drbd) = 2 ] && tierce status";
             let is_healthy =

@@ -10,9 +10,8 @@ use tierce_rig::{MonoTime, Random};
 use tierce_tests::wait::Wait;
 
 use self::pair::Route::{Arbitrator, OtherAgent, Replication};
-use self::pair::{DiskPair, LEASE, SITES};
+use self::pair::{DiskPair, SITES, lease};
 
-const TAKEOVER_LIMIT: Duration = LEASE.saturating_add(Duration::from_secs(5));
 const DEGRADED_STATUS_LIMIT: Duration = Duration::from_secs(3);
 /// A piece of the long run starts no further fault after this time.
 const RANDOM_RUN_TIME_LIMIT: Duration = Duration::from_mins(35);
@@ -66,6 +65,10 @@ const RANDOM_FAULTS: [Fault; 17] = [
     Fault::PromotionByHand,
 ];
 
+fn takeover_limit() -> Duration {
+    lease() + Duration::from_secs(5)
+}
+
 struct FaultRun {
     pair: DiskPair,
     random: Random,
@@ -91,14 +94,14 @@ impl FaultRun {
 
     fn expect_takeover(&mut self, start: MonoTime) {
         let write = self.pair.wait_for_write(Some(1 - self.primary), start);
-        self.record_time("takeover", write.at.duration_since(start), TAKEOVER_LIMIT);
+        self.record_time("takeover", write.at.duration_since(start), takeover_limit());
     }
 
     /// Waits for longer than a takeover needs, and returns the standby's status.
     fn expect_no_takeover(&self) -> String {
         let standby = 1 - self.primary;
         let is_promoted = || self.pair.run(standby, "cat /proc/drbd").contains("ro:Primary");
-        let wait = Wait::new("a takeover", TAKEOVER_LIMIT).with_interval(Duration::from_secs(2));
+        let wait = Wait::new("a takeover", takeover_limit()).with_interval(Duration::from_secs(2));
         assert!(wait.try_until(is_promoted).is_err(), "a stale disk has taken over");
         self.pair.try_run(standby, "tierce status").1
     }
@@ -153,7 +156,7 @@ impl FaultRun {
                 let command = format!("tierce tickets move files --to {} --yes", SITES[standby]);
                 self.pair.run(primary, &command);
                 let write = self.pair.wait_for_write(Some(standby), start);
-                self.record_time("move", write.at.duration_since(start), LEASE);
+                self.record_time("move", write.at.duration_since(start), lease());
             }
             Fault::PrimaryPower => {
                 self.pair.power_off(primary);
@@ -187,7 +190,7 @@ impl FaultRun {
             }
             Fault::ArbitratorCut => {
                 self.pair.cut(self.random.index(2), &[Arbitrator]);
-                self.pair.wait_for_write(Some(primary), start + LEASE);
+                self.pair.wait_for_write(Some(primary), start + lease());
             }
             Fault::PrimaryAgentCut => {
                 self.pair.cut(primary, &[OtherAgent, Arbitrator]);
@@ -237,7 +240,7 @@ impl FaultRun {
             }
             Fault::StandbyAgentFrozen => {
                 self.signal_agent(standby, "STOP");
-                self.pair.wait_for_write(Some(primary), start + TAKEOVER_LIMIT);
+                self.pair.wait_for_write(Some(primary), start + takeover_limit());
                 self.signal_agent(standby, "CONT");
             }
             Fault::SourcePowerDuringResync => {

@@ -11,11 +11,10 @@ use tierce_rig::builder::{ClusterBuilder, DaemonPlacement};
 use tierce_rig::guest::{Guest, GuestBuilder, GuestImage, GuestLan, Kernel, SERIAL_SHELL_SCRIPT};
 use tierce_rig::{ChildProcess, MonoTime, Programs};
 use tierce_tests::wait::{Observation, Wait, ok_if};
+use tierce_ticket::timing::Profile;
 
 pub(super) const SITES: [&str; 2] = ["paris", "rome"];
-/// T of the profile `wan`. A guest on a busy host can stall for seconds.
-pub(super) const LEASE: Duration = Duration::from_secs(20);
-const TIMEOUT: Duration = Duration::from_mins(4);
+const TIMEOUT: Duration = Duration::from_mins(8);
 const FILE_SYSTEM_BYTES: usize = 14 << 20;
 
 const DRBD_CONFIG: &str = r#"global { usage-count no; }
@@ -35,8 +34,8 @@ const TICKET_CONFIG: &str = r#"
 name = "files"
 mode = "auto"
 one-move-per = "0s"
-data = { driver = "drbd", max-loss = "0", params = { resource = "r0" } }
-resource = [{ id = "files", agent = "ocf:test:files" }]
+data = { driver = "drbd", max-loss = "0", params.resource = "r0", stuck-timeout = "3m" }
+resource = [{ id = "files", agent = "ocf:test:files", start-timeout = "1m" }]
 "#;
 
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +61,15 @@ pub(super) struct DiskPair {
     _arbitrator: ChildProcess,
     lan: GuestLan,
     dir: TempDir,
+}
+
+/// A guest on a busy host can stall for seconds. `TIERCE_BUSY_HOST=1` triples the lease.
+fn profile() -> Profile {
+    if std::env::var_os("TIERCE_BUSY_HOST").is_some() { Profile::Cautious } else { Profile::Wan }
+}
+
+pub(super) fn lease() -> Duration {
+    profile().timing().promise
 }
 
 fn run_on_host(dir: &Path, line: &str) -> String {
@@ -93,7 +101,8 @@ impl DiskPair {
         let (dir, programs) = (tierce_rig::create_temp_dir("drbd").unwrap(), Programs::locate());
         let (programs, lan) = (programs.unwrap(), GuestLan::new().unwrap());
         let addresses = [1, 2, 254].map(|n| format!("10.77.0.{n}:9930").parse().unwrap());
-        let builder = ClusterBuilder::new("shop", "wan").standard_members(&addresses);
+        let builder =
+            ClusterBuilder::new("shop", &profile().to_string()).standard_members(&addresses);
         let builder = builder.with_guard_settings("sysrq", &[]).append_toml(TICKET_CONFIG);
         let configs = SITES.map(|site| builder.render_agent_config(site));
         let builder = builder.placement(DaemonPlacement::Loopback, dir.path());
@@ -248,8 +257,9 @@ impl DiskPair {
         Self::wait("a synchronous standby", || {
             let holder = self.wait_for_write(None, MonoTime::now()).site;
             let command = "[ $(grep -c UpToDate/UpToDate /proc/drbd) = 2 ] && tierce status";
-            let is_healthy =
-                |text: &String| text.contains("synchronous") && text.contains("nothing to do");
+            let is_healthy = |text: &String| {
+                text.contains("synchronous") && text.contains("\nnext: nothing to do")
+            };
             ok_if(self.try_run(holder, command).1, is_healthy).map(|_| holder)
         })
     }

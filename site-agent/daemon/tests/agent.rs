@@ -475,12 +475,15 @@ fn scrape_exports_all_ticket_route_and_dns_metrics() {
     assert!(!scraped.contains("tierce_findings"), "all is well: {scraped}");
     let listed = tierce_metrics::agent::ALL.iter().map(|m| m.name);
     // The copy metrics are absent because this ticket has no data. The PostgreSQL tests cover them.
+    // It is not lent either; the page on borrowers covers that metric.
     let absent = [
         "tierce_findings",
         "tierce_copy_state",
         "tierce_copy_health",
         "tierce_copy_loss_bytes",
         "tierce_copy_loss_transactions",
+        "tierce_copy_loss_since_timestamp_seconds",
+        "tierce_borrowers",
     ];
     tierce_tests::scrape::assert_valid_metrics(
         &scraped,

@@ -43,6 +43,7 @@ const TOP_LEVEL_CONFIG_EDITS: &[&str] = &[
     "fence = [{ site = 'rome', device = [{ machine = 'rome', agent = 'fence_dummy' }] }]",
     "ticket = [{ name = 'web', gate = [{ handler = ['/bin/true'] }] }, { name = 'db' }]",
     "accept-differences = ['ticket.db.address']",
+    "api = '127.0.0.1:19935'",
 ];
 
 /// A new value for each key of `[[ticket]]`. The test fails if a key is missing here.
@@ -72,6 +73,7 @@ const TICKET_CONFIG_EDITS: &[&str] = &[
     "router = { daemon = 'gobgp', socket = '127.0.0.1:1', prefix = '192.0.2.10/32' }",
     "name = 'www'",
     "data = { driver = '/bin/false', max-loss = '0', sites = { rome = 'rome' } }",
+    "lend = { seats = 2 }",
 ];
 
 #[test]

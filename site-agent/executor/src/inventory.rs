@@ -24,7 +24,7 @@ pub struct Inventory {
     pub stop_chain_duration: Duration,
     /// The ids of the systemd units that have no recurring monitor.
     pub unmonitored_units: Vec<String>,
-    /// The ids of the resources in a CIB that control DRBD.
+    /// The ids of the resources in a CIB that control DRBD, unless they are declared site-local.
     pub drbd_resources: Vec<String>,
     /// Set if a machine of the site forbids the `bpf` system call. Its contained resources then
     /// have no egress rule to drop their packets after the lease (rule C7).

@@ -9,7 +9,7 @@ use tierce_api::control::{FailoverMode, RegrantCondition};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::safeguard::{Safeguard, SafeguardView};
 use tierce_api::units::Span;
-use tierce_cib::views::ticket_deps::CONTAINED_META_ATTRIBUTE;
+use tierce_cib::views::ticket_deps::{CONTAINED_META_ATTRIBUTE, SITE_LOCAL_META_ATTRIBUTE};
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
@@ -89,6 +89,16 @@ impl ProtectionAssessment {
 
     /// The finding's remedy lists the configuration lines that would add a safeguard.
     pub fn missing_safeguard_finding(&self) -> Option<Finding> {
+        self.uncontained_finding()
+            .or_else(|| Some(self.drbd_finding(self.automatic_drbd().next()?)))
+    }
+
+    /// The DRBD resources that a takeover would promote without a driver or an operator's check.
+    fn automatic_drbd(&self) -> impl Iterator<Item = &String> {
+        self.inventory.drbd_resources.iter().filter(|_| self.policy.mode == FailoverMode::Auto)
+    }
+
+    fn uncontained_finding(&self) -> Option<Finding> {
         let Resource { id, containment, .. } = self.unprotected_resources().next()?;
         let (ticket, names) = (&self.policy.ticket, join_ids(self.unprotected_resources()));
         let text = format!(
@@ -107,12 +117,18 @@ impl ProtectionAssessment {
     pub fn newly_unprotected_finding(&self, old: &Self) -> Option<Finding> {
         let is_new =
             |resource: &Resource| old.unprotected_resources().all(|known| known.id != resource.id);
-        self.missing_safeguard_finding().filter(|_| self.unprotected_resources().any(is_new))
+        let new_drbd =
+            self.automatic_drbd().find(|id| old.automatic_drbd().all(|known| known != *id));
+        (self.uncontained_finding().filter(|_| self.unprotected_resources().any(is_new)))
+            .or_else(|| Some(self.drbd_finding(new_drbd?)))
     }
 
     /// Returns why the site must not get the ticket. The text is short, because other members limit
     /// its length.
     pub fn grant_refusal_reason(&self) -> Option<String> {
+        if let Some(id) = self.automatic_drbd().next() {
+            return Some(format!("{id} may have a stale disk; {}", drbd_remedy()));
+        }
         // A resource that is uncontained only because of the machine's state does not count. That
         // state can change without notice, and must not prevent a takeover.
         let refuses =
@@ -154,8 +170,8 @@ impl ProtectionAssessment {
     /// Returns the most serious weakness other than a missing safeguard. A missing egress rule
     /// and DRBD without its driver are always included.
     pub fn most_severe_warning(&self) -> Option<Finding> {
-        let findings =
-            [self.drbd_finding(), self.slow_stop_finding(), self.missing_egress_rule_finding()];
+        let drbd = self.inventory.drbd_resources.first().map(|id| self.drbd_finding(id));
+        let findings = [drbd, self.slow_stop_finding(), self.missing_egress_rule_finding()];
         let combined = findings.into_iter().flatten().reduce(|first, second| {
             self.config_finding(
                 format!("{}; {}", first.text, second.text),
@@ -165,16 +181,12 @@ impl ProtectionAssessment {
         combined.or_else(|| self.missing_monitor_finding())
     }
 
-    /// Only warns, because a CIB does not show where the peer is. DRBD between the nodes of one
-    /// site is safe.
-    fn drbd_finding(&self) -> Option<Finding> {
-        let id = self.inventory.drbd_resources.first()?;
+    fn drbd_finding(&self, id: &str) -> Finding {
         let text = format!(
             "if {id} replicates to another site, a takeover can promote a stale disk and lose \
              acknowledged writes"
         );
-        let remedy = remedy!("between sites, use the driver drbd; see docs/drbd.md");
-        Some(self.config_finding(text, remedy))
+        self.config_finding(text, drbd_remedy())
     }
 
     fn lacks_egress_rule(&self, resource: &Resource) -> bool {
@@ -245,6 +257,14 @@ impl ProtectionAssessment {
     }
 }
 
+/// A CIB does not show where DRBD's peer is, so the operator has to say it.
+fn drbd_remedy() -> Remedy {
+    remedy!(
+        "if its peer is in this site, set the meta attribute {SITE_LOCAL_META_ATTRIBUTE}=true; \
+         otherwise use mode = \"confirm\", and check the disk before each takeover"
+    )
+}
+
 /// Lists the ways to rule out an overlap on a machine that forbids `bpf`.
 pub fn missing_bpf_remedy() -> Remedy {
     remedy!(
@@ -309,6 +329,20 @@ mod tests {
             let has_line =
                 assessment.missing_safeguard_finding().map(|finding| finding.remedy.contains(line));
             assert_eq!(has_line, (expected == Safeguard::Missing).then_some(true));
+        }
+    }
+
+    #[test]
+    fn drbd_without_its_driver_rules_automatic_takeovers_out() {
+        let before = auto_mode_assessment(Containment::Declared);
+        for (mode, is_refused) in [(FailoverMode::Auto, true), (FailoverMode::Confirm, false)] {
+            let mut assessment = before.clone();
+            assessment.policy.mode = mode;
+            assessment.inventory.drbd_resources.push("disk".to_owned());
+            assert_eq!(assessment.missing_safeguard_finding().is_some(), is_refused);
+            assert_eq!(assessment.newly_unprotected_finding(&before).is_some(), is_refused);
+            assert_eq!(assessment.grant_refusal_reason().is_some(), is_refused);
+            assert_eq!(assessment.newly_unprotected_finding(&assessment), None);
         }
     }
 

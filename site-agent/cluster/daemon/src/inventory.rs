@@ -13,7 +13,7 @@ use tierce_cib::views::teardown::{
     defaults_to_service_timeout, ticket_teardowns_with_step_times,
 };
 use tierce_cib::views::ticket_deps::{
-    CONTAINED_META_ATTRIBUTE, TicketLossEffect, ticket_dependencies,
+    CONTAINED_META_ATTRIBUTE, SITE_LOCAL_META_ATTRIBUTE, TicketLossEffect, ticket_dependencies,
 };
 use tierce_cib::xml::Document;
 use tierce_executor::ResourceSpec;
@@ -173,7 +173,10 @@ fn build_resource_inventories(
             }
             let inventory = by_ticket.entry(ticket.to_owned()).or_default();
             inventory.resources.push(resource);
-            if is_drbd_agent(&agent) {
+            if is_drbd_agent(&agent)
+                && agent_name_and_meta_flag(doc, &ids, id, SITE_LOCAL_META_ATTRIBUTE)
+                    .is_none_or(|(_, is_site_local)| is_site_local != Some(true))
+            {
                 inventory.drbd_resources.push(id.to_owned());
             }
             if manager == ClusterManager::Tierce
@@ -208,13 +211,22 @@ fn has_recurring_monitor(ids: &IdIndex<'_>, id: &str) -> bool {
     })
 }
 
-/// Returns a primitive's resource agent and its [`CONTAINED_META_ATTRIBUTE`]. As in the scheduler,
-/// the attribute is inherited from the parents and then from `rsc_defaults`. Returns `None` if `id`
-/// is not a primitive, such as a bundle.
 fn agent_name_and_declared_containment<'a>(
     doc: &'a Document,
     ids: &IdIndex<'a>,
     id: &str,
+) -> Option<(String, Option<bool>)> {
+    agent_name_and_meta_flag(doc, ids, id, CONTAINED_META_ATTRIBUTE)
+}
+
+/// Returns a primitive's resource agent and its boolean meta attribute `flag`. As in the scheduler,
+/// the attribute is inherited from the parents and then from `rsc_defaults`. Returns `None` if `id`
+/// is not a primitive, such as a bundle.
+fn agent_name_and_meta_flag<'a>(
+    doc: &'a Document,
+    ids: &IdIndex<'a>,
+    id: &str,
+    flag: &str,
 ) -> Option<(String, Option<bool>)> {
     let resource =
         CibResource::from_element(ids.get_by_element_name_and_id("primitive", id)?, ids)?;
@@ -227,7 +239,7 @@ fn agent_name_and_declared_containment<'a>(
     for ancestor in parents.chain(doc.root().child("configuration")?.child("rsc_defaults")) {
         meta.merge_sets(ancestor.children_named("meta_attributes"), ids, &rule_context);
     }
-    Some((resource.full_agent_name()?, meta.get(CONTAINED_META_ATTRIBUTE).and_then(parse_bool)))
+    Some((resource.full_agent_name()?, meta.get(flag).and_then(parse_bool)))
 }
 
 #[cfg(test)]
@@ -278,8 +290,10 @@ mod tests {
     #[test]
     fn drbd_under_a_ticket_is_flagged() {
         for manager in [ClusterManager::Tierce, ClusterManager::Pacemaker] {
-            for (agent, is_flagged) in [("'drbd'", true), ("'anything'", false)] {
-                let doc = Document::parse(SAMPLE_CIB.replace("'anything'", agent)).unwrap();
+            let drbd = SAMPLE_CIB.replace("'anything'", "'drbd'");
+            let local = drbd.replace(CONTAINED_META_ATTRIBUTE, SITE_LOCAL_META_ATTRIBUTE);
+            for (cib, is_flagged) in [(drbd, true), (local, false), (SAMPLE_CIB.into(), false)] {
+                let doc = Document::parse(cib).unwrap();
                 let inventory = resource_inventories_by_ticket(&doc, manager)["web"].clone();
                 let assessment = ProtectionAssessment { inventory, ..Default::default() };
                 let text = assessment.most_severe_warning().unwrap().text;

@@ -215,7 +215,7 @@ const RESOURCE_META_ATTRIBUTES: &[Row] = &[
          promotable promoted-max promoted-node-max master-max master-node-max",
         "",
     ),
-    applied("tierce-contained tierce-ticket", "Tierce's own"),
+    applied("tierce-contained tierce-site-local tierce-ticket", "Tierce's own"),
     refused("remote-node", NO_REMOTE_NODES),
     no_effect(
         "remote-addr remote-port remote-connect-timeout remote-allow-migrate \

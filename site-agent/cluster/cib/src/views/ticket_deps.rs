@@ -79,6 +79,9 @@ pub const TICKET_EXEMPTION_META_ATTRIBUTE: &str = "tierce-ticket";
 /// A true value declares that killing the resource's cgroup ends all its effects.
 pub const CONTAINED_META_ATTRIBUTE: &str = "tierce-contained";
 
+/// A true value declares that a DRBD resource replicates only between the nodes of its own site.
+pub const SITE_LOCAL_META_ATTRIBUTE: &str = "tierce-site-local";
+
 /// Returns the ids of the resources whose meta-attribute `name` matches, and of all their
 /// descendants.
 pub fn resources_with_meta_attribute<'a>(

@@ -123,6 +123,9 @@ impl Worker {
                 let time_limit = BUSY_AFTER.min(request.remaining_time() / 2);
                 return Ok(Response::Observation(Box::new(self.observe(time_limit).await?)));
             }
+            Action::Synchronize(_) if self.driver.synchronizes_concurrently() => {
+                return self.dispatch(request, deadline).await;
+            }
             Action::Reconcile | Action::ReleaseLog => Priority::Background,
             Action::Prepare => Priority::Preparation,
             Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
@@ -252,8 +255,15 @@ impl Worker {
             self.may_be_primary.set(role == CopyRole::Primary);
         }
         self.storage.borrow_mut().start_if_due(&self.profile, health == StoreHealth::Down);
-        let observation =
+        let mut observation =
             if health == StoreHealth::Stuck { result.unwrap_or_default() } else { result? };
+        // A store without a server has no log that would name the cause.
+        if self.profile.process_names.is_empty()
+            && self.storage.borrow_mut().stall_time() >= self.spec.stuck_timeout
+        {
+            let directory = self.profile.directory.display();
+            observation.problem = Some(format!("the file system of {directory} is full or hangs"));
+        }
         Ok(StoreObservation { health, ..observation })
     }
 }

@@ -158,6 +158,7 @@ const NON_SECRET_PARAMETERS: &[&str] = &[
     "remote-node",
     "remote-port",
     "requires",
+    "resource",
     "resource-stickiness",
     "restart-type",
     "shell_timeout",

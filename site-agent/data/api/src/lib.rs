@@ -109,6 +109,11 @@ pub trait Driver {
         bail!("it cannot make writes wait for a standby, so max-loss cannot be 0")
     }
 
+    /// If true, `synchronize` runs beside other actions, whose writes may wait for a lost standby.
+    fn synchronizes_concurrently(&self) -> bool {
+        false
+    }
+
     /// Makes commits wait at `offset`.
     async fn limit(&self, _offset: u64) -> Result<()> {
         bail!("it cannot make writes wait at an offset")

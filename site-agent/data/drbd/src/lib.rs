@@ -24,7 +24,7 @@ use tierce_driver_api::{
 use tierce_driver_protocol::OWNER_ENV_VAR;
 use tierce_sys::clock::unix_time;
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, Unit};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::device::{DiskProbe, read_proc_drbd, read_state};
 pub use crate::handler::{FENCE_PEER_COMMAND, run_fence_peer_handler};
@@ -34,19 +34,26 @@ use crate::records::{Permit, Record, Records, StampProgress};
 const SETTINGS_MAX_AGE: Duration = Duration::from_secs(5);
 /// A handler that has the ledger's consent needs much less than this to thaw the writes.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
-/// A planned demotion waits this long for its last stamp.
-const FINAL_STAMP_TIMEOUT: Duration = Duration::from_secs(2);
+/// By this time, the driver's own attempts to thaw the writes have failed too.
+const MAX_SUSPENSION: Duration = Duration::from_secs(20);
+/// After this time, the periodic write of the stamp continues in the background.
+const STAMP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A planned demotion waits for its last stamp until only this much of its time is left.
+const DEMOTION_RESERVE: Duration = Duration::from_secs(2);
 /// A stamp's write or udev can hold a device open for a moment.
 const DEMOTION_RETRY_DELAY: Duration = Duration::from_millis(100);
 const DEMOTION_ATTEMPTS: u32 = 10;
 /// DRBD has a reason if it gives up this many connections in a row.
 const MAX_REFUSED_CONNECTIONS: u32 = 3;
+const BROKEN_FILES_MESSAGE: &str = "drbdadm cannot read its files; for the line: drbdadm dump";
 
 /// The kernel's settings of the resource, and the first unsafe one.
 #[derive(Clone)]
 struct LiveSettings {
     settings: Settings,
     problem: Option<String>,
+    /// No handler can run. That loses no write, but DRBD promotes no disk without its peer.
+    are_files_broken: bool,
     read_at: Instant,
 }
 
@@ -106,28 +113,25 @@ impl Drbd {
     }
 
     /// The kernel does not know the handler: `drbdadm` looks it up in the files at each call.
-    async fn handler_problem(&self) -> Option<String> {
+    async fn handler_problem(&self) -> Result<Option<String>> {
         let program = tierce_driver_protocol::program_path();
-        let output = match self.drbdadm(&["--dry-run", "fence-peer"]).await {
-            Ok(output) => output,
-            Err(error) => return Some(format!("drbdadm cannot read its files: {error:#}")),
-        };
+        let output = self.drbdadm(&["--dry-run", "fence-peer"]).await?;
         let words: Vec<_> = output.split([' ', '\\', '\n']).filter(|w| !w.is_empty()).collect();
         let is_ours = matches!(words[..], [_, "-c", path, FENCE_PEER_COMMAND]
             if path.starts_with('/') && is_same_file(path.as_ref(), &program));
-        (!is_ours).then(|| {
+        Ok((!is_ours).then(|| {
             format!(
                 "DRBD lacks Tierce's handler; write handlers {{ fence-peer \"{} \
                  {FENCE_PEER_COMMAND}\"; }}",
                 program.display()
             )
-        })
+        }))
     }
 
     async fn find_problems(&self, settings: &Settings) -> Result<Vec<String>> {
         let mut problems = Vec::from_iter(read_proc_drbd()?.as_deref().and_then(version_problem));
         problems.extend(settings.problems());
-        problems.extend(self.handler_problem().await);
+        problems.extend(self.handler_problem().await?);
         Ok(problems)
     }
 
@@ -148,8 +152,12 @@ impl Drbd {
             if settings.volumes.is_empty() {
                 return Ok(None);
             }
-            let problem = self.find_problems(&settings).await?.into_iter().next();
-            let live = LiveSettings { settings, problem, read_at: Instant::now() };
+            let handler_problem = self.handler_problem().await;
+            let are_files_broken = handler_problem.is_err();
+            let problem =
+                settings.problems().into_iter().next().or(handler_problem.unwrap_or(None));
+            let live =
+                LiveSettings { settings, problem, are_files_broken, read_at: Instant::now() };
             self.live.replace(Some(live.clone()));
             live
         };
@@ -308,6 +316,7 @@ impl Driver for Drbd {
         if confirmation != previous {
             records.write(Record::Confirmation, &confirmation)?;
         }
+        let file_problem = live.are_files_broken.then(|| BROKEN_FILES_MESSAGE.to_owned());
         let facts = DiskFacts {
             state,
             stamp,
@@ -316,12 +325,14 @@ impl Driver for Drbd {
             peer: self.spec.other_copies().next().context("no other site has a copy")?.clone(),
             follows_peer: records.exists(Record::FollowsPeer)?,
             awaits_peer: records.exists(Record::AwaitsPeer)?,
-            unsafe_setting: live.problem,
+            unsafe_setting: live.problem.or(file_problem.clone().filter(|_| !state.is_primary)),
         };
         let mut observation = facts.to_observation(&self.resource);
-        observation.problem = self.lasting_problem(&facts).or(observation.problem);
+        observation.problem = self.lasting_problem(&facts).or(observation.problem).or(file_problem);
         let disks = live.settings.volumes.into_values().filter_map(|volume| volume.disk).collect();
-        if self.disk_probe.borrow_mut().stall_time(disks) >= self.spec.stuck_timeout {
+        if self.disk_probe.borrow_mut().stall_time(disks) >= self.spec.stuck_timeout
+            || self.suspended_since.get().is_some_and(|since| since.elapsed() > MAX_SUSPENSION)
+        {
             observation.health = StoreHealth::Stuck;
         }
         Ok(observation)
@@ -350,7 +361,12 @@ impl Driver for Drbd {
         if self.is_resume_overdue() {
             self.resume_if_allowed(&permit).await?;
         }
-        self.with_records(refresh_stamp).await?;
+        // A frozen write must not keep later calls from thawing it.
+        if !self.records.is_locked(Record::StampWriteLock)?
+            && let Ok(result) = timeout(STAMP_TIMEOUT, self.with_records(refresh_stamp)).await
+        {
+            result?;
+        }
         // A returning peer would thaw the writes (B4).
         if permit.authority() == Authority::LeaseHeld {
             self.connect_if_standalone(&permit.minors).await?;
@@ -435,10 +451,11 @@ impl Driver for Drbd {
         Ok(())
     }
 
-    async fn demote(&self, urgency: Urgency, _deadline: Instant) -> Result<()> {
+    async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {
         if urgency == Urgency::Planned {
-            // The successor must reach the final position, which may still be pending.
-            let _ = timeout(FINAL_STAMP_TIMEOUT, self.with_records(refresh_stamp)).await;
+            // The successor must reach the final position, which may still be pending. If the
+            // link has just failed, this write holds the device open, and needs the permit to thaw.
+            let _ = timeout_at(deadline - DEMOTION_RESERVE, self.with_records(refresh_stamp)).await;
         }
         self.records.set(Record::Permit, false)?;
         // The kernel finishes a cancelled promotion first, so even a secondary gets the request.
@@ -448,7 +465,7 @@ impl Driver for Drbd {
                 if attempts == DEMOTION_ATTEMPTS {
                     let holders = device::list_holders(minor).join(", ");
                     ensure!(holders.is_empty(), "{holders} holds drbd{minor}; see docs/drbd.md");
-                    return Err(error);
+                    bail!("{error:#}; to find who has it open: fuser -vm /dev/drbd{minor}");
                 }
                 attempts += 1;
                 sleep(DEMOTION_RETRY_DELAY).await;
@@ -459,6 +476,10 @@ impl Driver for Drbd {
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
         self.records.set(Record::AwaitsPeer, !standbys.is_empty())
+    }
+
+    fn synchronizes_concurrently(&self) -> bool {
+        true
     }
 
     async fn rewind(&self, _source: &Peer, _shared_offset: u64) -> Result<SavedData> {

@@ -3,7 +3,7 @@
 //! Only the pending stamp is on a disk. A reboot forgets the rest, so a disk is then neither
 //! promoted nor confirmed.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -123,6 +123,13 @@ impl Records {
         let file = File::create(self.path(record))?;
         file.lock()?;
         Ok(file)
+    }
+
+    pub(crate) fn is_locked(&self, record: Record) -> Result<bool> {
+        match File::create(self.path(record))?.try_lock() {
+            Err(TryLockError::Error(error)) => Err(error.into()),
+            result => Ok(result.is_err()),
+        }
     }
 
     pub(crate) fn read_progress(&self) -> Result<StampProgress> {

@@ -13,13 +13,14 @@ write)
 		id=${run%%-*}-$count
 		echo "$id" >"/mnt/file-$((count % 50))"
 		echo "$id" | dd of=/mnt/log oflag=append conv=notrunc,fsync status=none && echo "<ack $id>"
-		sleep 0.4
+		sleep 1
 	done
 	;;
 stop)
 	[ ! -e /run/writer ] || kill -9 "-$(cat /run/writer)"
 	rm -f /run/writer
 	while grep -q drbd0 /proc/mounts; do umount /mnt || sleep 0.1; done
+	[ ! -e /run/after-unmount ] || sh /run/after-unmount
 	;;
 monitor) grep -q drbd0 /proc/mounts || exit 7 ;;
 meta-data) echo '<resource-agent name="files"><parameters/><actions/></resource-agent>' ;;

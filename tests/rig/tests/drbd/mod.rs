@@ -19,6 +19,8 @@ const RANDOM_RUN_TIME_LIMIT: Duration = Duration::from_mins(35);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     PlannedMove,
+    /// DRBD's link fails between the unmount and the demotion.
+    ReplicationCutDuringMove,
     PrimaryPower,
     StandbyPower,
     BothPower,
@@ -65,6 +67,15 @@ const RANDOM_FAULTS: [Fault; 17] = [
     Fault::PromotionByHand,
 ];
 
+/// Keeps only the faults in `TIERCE_FAULTS`, such as `BothPower,PrimaryDisk`, if it is set.
+fn select_faults(faults: impl IntoIterator<Item = Fault>) -> Vec<Fault> {
+    let list = std::env::var("TIERCE_FAULTS").ok();
+    let is_listed = |fault: &Fault| {
+        list.as_ref().is_none_or(|list| list.split(',').any(|name| name == format!("{fault:?}")))
+    };
+    faults.into_iter().filter(is_listed).collect()
+}
+
 fn takeover_limit() -> Duration {
     lease() + Duration::from_secs(5)
 }
@@ -82,12 +93,14 @@ impl FaultRun {
     fn start(pair: DiskPair, seed: u64) -> Self {
         pair.start_agents_and_grant();
         let primary = pair.wait_until_healthy();
+        assert!(!pair.console_lines().iter().any(|(.., line)| line.contains("probe failed")));
         Self { pair, random: Random::new(seed), primary, missed_limits: Vec::new() }
     }
 
     fn record_time(&mut self, what: &str, time: Duration, limit: Duration) {
         println!("  {what} after {:.1} s", time.as_secs_f64());
         if time > limit {
+            self.pair.print_console_tail(100);
             self.missed_limits.push(format!("{what} after {time:.1?}"));
         }
     }
@@ -133,11 +146,16 @@ impl FaultRun {
         self.pair.try_run(site, &format!("kill -{signal} $(pidof tierce-agent)"));
     }
 
+    fn set_resync_rate(&self, site: usize, rate: &str) {
+        self.pair.run(site, &format!("drbdsetup disk-options 0 --resync-rate={rate}"));
+    }
+
     fn start_slow_resync(&mut self) {
         let (primary, standby) = (self.primary, 1 - self.primary);
         self.pair.cut(primary, &[Replication]);
         self.expect_primary_to_go_on_alone();
-        self.pair.run(standby, "drbdsetup disk-options 0 --resync-rate=250k");
+        // At a connect, each side can take the other's rate.
+        (0..2).for_each(|site| self.set_resync_rate(site, "250k"));
         self.pair.run(primary, "dd if=/dev/urandom of=/mnt/bulk bs=1M count=4 conv=fsync");
         self.pair.repair();
         self.pair.wait_for_output(standby, "cat /proc/drbd", "0: cs:SyncTarget");
@@ -157,6 +175,13 @@ impl FaultRun {
                 self.pair.run(primary, &command);
                 let write = self.pair.wait_for_write(Some(standby), start);
                 self.record_time("move", write.at.duration_since(start), lease());
+            }
+            Fault::ReplicationCutDuringMove => {
+                let cut = DiskPair::cut_command(primary, &[Replication]);
+                self.pair.run(primary, &format!("echo 'rm $0; {cut}' >/run/after-unmount"));
+                let command = format!("tierce tickets move files --to {} --yes", SITES[standby]);
+                self.pair.try_run(primary, &command);
+                self.pair.wait_for_write(Some(primary), MonoTime::now());
             }
             Fault::PrimaryPower => {
                 self.pair.power_off(primary);
@@ -221,6 +246,7 @@ impl FaultRun {
             Fault::StandbyDisk => {
                 self.fail_disk(standby);
                 self.expect_primary_to_go_on_alone();
+                self.pair.wait_for_output(standby, "tierce status", "drbdadm adjust r0");
                 self.restore_disk(standby);
             }
             Fault::UnreportedStandbyDisk => {
@@ -247,12 +273,13 @@ impl FaultRun {
                 self.start_slow_resync();
                 self.pair.power_off(primary);
                 self.expect_no_takeover();
-                self.pair.run(standby, "drbdsetup disk-options 0 --resync-rate=50M");
+                self.set_resync_rate(standby, "50M");
             }
             Fault::TargetPowerDuringResync => {
                 self.start_slow_resync();
                 self.pair.power_off(standby);
                 self.pair.wait_for_write(Some(primary), MonoTime::now() + Duration::from_secs(8));
+                self.set_resync_rate(primary, "50M");
             }
             Fault::PromotionByHand => {
                 self.pair.cut(primary, &[Replication]);
@@ -335,15 +362,21 @@ fn guests_with_drbd_survive_fixed_faults() {
     run.pair.wait_for_output(0, "tierce status", "fencing resource-and-stonith");
     run.pair.run(1, "drbdadm adjust r0");
     run.pair.wait_until_healthy();
-    for fault in [
+    run.pair.run(0, "echo typo >>/etc/drbd.conf");
+    let status = run.pair.wait_for_output(0, "tierce status", "drbdadm dump");
+    assert!(!status.contains("not synchronous"), "{status}");
+    run.pair.run(0, "sed -i /typo/d /etc/drbd.conf");
+    run.pair.wait_until_healthy();
+    for fault in select_faults([
         Fault::PlannedMove,
         Fault::PrimaryIsolated,
         Fault::ReplicationCutThenPrimaryPower,
         Fault::UnreportedStandbyDisk,
         Fault::PrimaryDisk,
         Fault::MissingHandler,
+        Fault::ReplicationCutDuringMove,
         Fault::AcceptedLoss,
-    ] {
+    ]) {
         run.inject_and_verify(fault);
     }
     run.finish();
@@ -358,7 +391,7 @@ fn drbd_survives_random_faults() {
     }
     let seed = crate::early::env_u64("TIERCE_SEED").unwrap_or_else(Random::fresh_seed);
     println!("TIERCE_SEED={seed}");
-    let (start, mut remaining) = (MonoTime::now(), RANDOM_FAULTS.to_vec());
+    let (start, mut remaining) = (MonoTime::now(), select_faults(RANDOM_FAULTS));
     let mut run = FaultRun::start(DiskPair::new(), seed);
     while !remaining.is_empty() {
         let elapsed = MonoTime::now().duration_since(start);

@@ -14,12 +14,12 @@ use tierce_tests::wait::{Observation, Wait, ok_if};
 use tierce_ticket::timing::Profile;
 
 pub(super) const SITES: [&str; 2] = ["paris", "rome"];
-const TIMEOUT: Duration = Duration::from_mins(8);
+const TIMEOUT: Duration = Duration::from_mins(3);
 const FILE_SYSTEM_BYTES: usize = 14 << 20;
 
 const DRBD_CONFIG: &str = r#"global { usage-count no; }
 resource r0 {
-  net { protocol C; ping-int 2; ping-timeout 30; connect-int 4; }
+  net { protocol C; ping-int 2; ping-timeout 30; connect-int 4; ko-count 2; }
   disk { fencing resource-and-stonith; c-plan-ahead 0; resync-rate 50M; }
   handlers { fence-peer "/usr/local/bin/tierce-driver drbd-fence-peer"; }
   volume 0 { device minor 0; disk /dev/vdb; meta-disk internal; }
@@ -212,6 +212,10 @@ impl DiskPair {
 
     /// Drops the packets that `site` sends on these paths, by means of a wrong hardware address.
     pub(super) fn cut(&self, site: usize, routes: &[Route]) {
+        self.run(site, &Self::cut_command(site, routes));
+    }
+
+    pub(super) fn cut_command(site: usize, routes: &[Route]) -> String {
         let commands = routes.iter().map(|route| {
             let address = match route {
                 Route::Replication => format!("10.78.0.{}", 2 - site),
@@ -220,7 +224,7 @@ impl DiskPair {
             };
             format!("arp -s {address} 02:00:00:00:00:01")
         });
-        self.run(site, &commands.collect::<Vec<_>>().join(" && "));
+        commands.collect::<Vec<_>>().join(" && ")
     }
 
     /// The console lines of all boots, oldest first.
@@ -232,6 +236,14 @@ impl DiskPair {
         }
         lines.sort_by_key(|line| line.0);
         lines
+    }
+
+    pub(super) fn print_console_tail(&self, line_count: usize) {
+        let lines = self.console_lines();
+        let lines: Vec<_> = lines.iter().filter(|line| !line.2.contains("<ack ")).collect();
+        for (at, site, line) in &lines[lines.len().saturating_sub(line_count)..] {
+            println!("{at} {}: {line}", SITES[*site]);
+        }
     }
 
     pub(super) fn acknowledgements(&self) -> Vec<Acknowledgement> {
@@ -256,7 +268,9 @@ impl DiskPair {
     pub(super) fn wait_until_healthy(&self) -> usize {
         Self::wait("a synchronous standby", || {
             let holder = self.wait_for_write(None, MonoTime::now()).site;
-            let command = "[ $(grep -c UpToDate/UpToDate /proc/drbd) = 2 ] && tierce status";
+            // An emulated `tierce status` is costly, so the cheap conditions come first.
+            let command = "[ -e /run/tierce-drbd/r0/awaits-peer ] &&
+                [ $(grep -c UpToDate/UpToDate /proc/drbd) = 2 ] && tierce status";
             let is_healthy = |text: &String| {
                 text.contains("synchronous") && text.contains("\nnext: nothing to do")
             };
@@ -288,11 +302,7 @@ impl DiskPair {
 impl Drop for DiskPair {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let lines = self.console_lines();
-            let lines: Vec<_> = lines.iter().filter(|line| !line.2.contains("<ack ")).collect();
-            for (at, site, line) in &lines[lines.len().saturating_sub(400)..] {
-                println!("{at} {}: {line}", SITES[*site]);
-            }
+            self.print_console_tail(400);
             for site in (0..2).filter(|site| self.guests[*site].is_some()) {
                 println!("{}", self.try_run(site, "cat /proc/drbd; tierce status").1);
             }

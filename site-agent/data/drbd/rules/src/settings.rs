@@ -114,6 +114,10 @@ impl Settings {
                 problems.push(problem);
             }
         }
+        // The primary would wait for ever for a standby whose disk hangs.
+        if self.options.get("ko-count").is_some_and(|count| count == "0") {
+            problems.push("DRBD has ko-count 0; write net { ko-count 2; }".to_owned());
+        }
         if self.stamp_volume().is_none() {
             problems.push(
                 "DRBD has no volume for the stamp; add a blank disk of 4 MiB as the last one: \
@@ -177,6 +181,7 @@ resource r0 {
         let fencing = "disk { fencing resource-and-stonith; }";
         for (settings, line) in [
             (file("=C", "=A"), "net { protocol C; }"),
+            (file("=C", "=C --ko-count=0"), "net { ko-count 2; }"),
             (file("=C", "=B"), "net { protocol C; }"),
             (file("=C", "=C --allow-two-primaries=yes"), "allow-two-primaries no;"),
             (file("=C", "=C --after-sb-1pri=discard-secondary"), "after-sb-1pri disconnect;"),

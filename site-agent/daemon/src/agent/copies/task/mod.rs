@@ -21,7 +21,7 @@ use tierce_executor::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
 use tierce_executor::protection::ProtectionAssessment;
 use tierce_ticket::data::{
     CopyContext, CopyManager, CopyRole, CopyStep, MaxLoss, PromotionRank, ServiceIntent,
-    StoreObservation,
+    StoreObservation, Unit,
 };
 use tierce_ticket::ids::{CopyName, TicketName};
 use tokio::sync::mpsc;
@@ -212,11 +212,12 @@ impl CopyTask {
     /// interruption.
     async fn reconcile(&mut self, driver: &DataDriver) -> Option<CopyStep> {
         let config = self.host.config();
-        // Skip the poll during a demotion, because the store gives no useful response then.
-        let snapshot = self
-            .read_copy_snapshot()
-            .await
-            .filter(|snapshot| snapshot.phase != RunPhase::Stopping)?;
+        let snapshot = self.read_copy_snapshot().await?;
+        // A server gives no useful response during its demotion. A disk does, and a move cannot
+        // unmount it until a lost peer has been dropped (B1).
+        let is_stopping = snapshot.phase == RunPhase::Stopping;
+        let is_disk = snapshot.facts.data.max_loss.unit() == Unit::Time;
+        (!is_stopping || is_disk && snapshot.facts.is_moving).then_some(())?;
         self.prepare_move_if_requested(driver, &snapshot);
         self.manager.before_observation(&self.local_copy, &snapshot.facts.data);
         self.report_final_position(driver, &snapshot).await;
@@ -237,6 +238,8 @@ impl CopyTask {
         let mut attempted_steps = Vec::new();
         for _ in 0..MAX_COPY_STEPS_PER_POLL {
             let snapshot = self.read_copy_snapshot().await?;
+            // The demotion may have ended since the observation.
+            (!is_stopping || snapshot.phase == RunPhase::Stopping).then_some(())?;
             // After a reload, `driver` may describe a server that must stay down.
             Arc::ptr_eq(&config, &self.host.config()).then_some(())?;
             self.update_promotion_rank(&snapshot, &observation);

@@ -164,8 +164,22 @@ pub(crate) fn describe_moved_store() -> Finding {
     Finding::site_fault(text.to_owned(), remedy)
 }
 
-fn describe_local_clone(config: &Config) -> Finding {
-    let (site, listed) = (&config.site, listed_addresses(config).cloned().collect::<Vec<_>>());
+/// Returns a finding if this machine has none of the addresses of the node that it claims to be.
+pub(crate) fn cloned_node_finding(config: &Config) -> Option<Finding> {
+    let nodes = &config.local_member()?.nodes;
+    let node = nodes.iter().find(|node| config.node.as_ref() == Some(&node.name))?;
+    let (name, home) = (&node.name, node.addresses.first()?.ip());
+    let is_away = local_addresses().is_ok() && !node.addresses.iter().any(|a| is_local(a.ip()));
+    is_away.then(|| {
+        let machine = describe_this_machine(config);
+        let remedy = remedy!(
+            "on a clone: systemctl disable --now tierce-agent; on {name}, restore its address"
+        );
+        Finding::site_fault(format!("{machine} counts as a clone of {name} at {home}"), remedy)
+    })
+}
+
+fn describe_this_machine(config: &Config) -> String {
     // Connecting a UDP socket sends nothing, and shows the address that the others see.
     let others = config.members.iter().flat_map(|member| &member.addresses);
     let local = others.filter_map(|address| address.parse::<SocketAddr>().ok()).find_map(|peer| {
@@ -173,9 +187,14 @@ fn describe_local_clone(config: &Config) -> Finding {
         socket.connect(peer).ok()?;
         Some(format!(" at {}", socket.local_addr().ok()?.ip()))
     });
+    format!("this machine{}", local.unwrap_or_default())
+}
+
+fn describe_local_clone(config: &Config) -> Finding {
+    let (site, listed) = (&config.site, listed_addresses(config).cloned().collect::<Vec<_>>());
     let text = format!(
-        "this machine{} counts as a clone of {site} at {}",
-        local.unwrap_or_default(),
+        "{} counts as a clone of {site} at {}",
+        describe_this_machine(config),
         listed.join(", ")
     );
     let remedy = remedy!(

@@ -74,7 +74,7 @@ pub use cli::{AgentArgs, AgentCommand, Cli, run};
 pub use data::check::{check_data_stores, check_drbd};
 pub use data::primary;
 pub use health::{describe_missing_prerequisites, stale_gate_addresses};
-pub use stores::unknown_data_format_finding;
+pub use stores::{has_ledger, unknown_data_format_finding};
 
 /// A valid agent.toml with three members and one ticket.
 #[cfg(test)]

@@ -13,6 +13,12 @@ pub(crate) fn store_dir(config: &Config) -> PathBuf {
     config.data.join("store")
 }
 
+/// Returns true if an agent has run with this data directory, alone or as a node.
+pub fn has_ledger(config: &Config) -> bool {
+    let journal = config.node_settings().map(|node| node.state_dir.join(AGENT_JOURNAL_DIR));
+    store_dir(config).exists() || journal.is_some_and(|journal| journal.exists())
+}
+
 pub(crate) fn history_dir(config: &Config) -> PathBuf {
     config.data.join("index")
 }

@@ -73,6 +73,22 @@ pub(crate) fn init_first_machine(ctx: &CliContext, args: &InitArgs) -> Result<Ex
     let dir = config.ca_dir.clone().unwrap_or_else(|| config.initial_ca_dir());
     let ca = if dir.join(tierce_link::pki::CA_FILE).exists() {
         pki::open_ca(&dir)?
+    } else if tierce_agent::has_ledger(&config) {
+        // Such a node could still come to act for its site, and no member would answer it.
+        return Err(Failure::new(
+            codes::INVALID_STATE,
+            "this machine has the ledger of a cluster, whose members would refuse a new authority",
+            "nothing was changed",
+            remedy!("on another machine: {}", Tierce::Status),
+            remedy!(
+                "on another machine: {} if the authority is lost, and {}; then here: {} --replace; \
+                 for a new cluster, move {} away",
+                Tierce::PkiNewAuthority,
+                Tierce::Invite(config.node.as_ref().unwrap_or(&config.site)),
+                Verb::Join,
+                config.data.display()
+            ),
+        ));
     } else {
         let tenant = Tenant::new(&config.tenant).map_err(|e| pki::invalid_identity_failure(&e))?;
         Ca::init(&dir, &tenant).map_err(|e| pki::pki_failure(&e))?

@@ -280,3 +280,16 @@ fn agent_restarts_adopts_and_stops_its_node_process() {
         .assert_success();
     assert_eq!(machines.node_pid("p1"), None);
 }
+
+#[test]
+fn node_that_has_lost_its_certificates_gets_no_second_authority() {
+    let mut machines = SimulatedMachines::new();
+    machines.run_tierce("p1", &["init"]).assert_success();
+    let _manager = machines.start_agent("p1");
+    machines.stop_agent("p1", Signal::SIGKILL);
+    for dir in ["data/pki", "data/tenant-ca"] {
+        std::fs::remove_dir_all(machines.path("p1", dir)).unwrap();
+    }
+    let refusal = machines.run_tierce("p1", &["init"]).assert_failure(113);
+    assert!(refusal.stderr.contains("tierce invite p1"), "{refusal:#?}");
+}

@@ -51,6 +51,8 @@ pub(crate) const UNREADABLE_RESOURCE_RECORD_ATTR: &str = "tierce-fault-note";
 /// Set while the node's reconciler reports a setting that it has not repaired. The value is the
 /// first such [`Finding`], as JSON.
 pub(crate) const UNREPAIRED_SETTING_ATTR: &str = "tierce-fault-repair";
+/// Set while a second machine claims to be one of the peers. The value is a [`Finding`], as JSON.
+pub(crate) const CLONED_PEER_ATTR: &str = "tierce-fault-clone";
 /// The node attribute in which a node publishes its most serious [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT_ATTR: &str = "tierce-fault-sbd";
 /// Followed by a resource's id, this prefix forms the name of a node attribute that is set if the
@@ -119,7 +121,9 @@ pub fn collect_findings(
         ),
     );
     for PrefixedNodeAttribute { node, value: json, .. } in
-        node_attributes_with_prefix(doc, UNREPAIRED_SETTING_ATTR)
+        [UNREPAIRED_SETTING_ATTR, CLONED_PEER_ATTR]
+            .into_iter()
+            .flat_map(|name| node_attributes_with_prefix(doc, name))
     {
         let finding = serde_json::from_str::<Finding>(json).ok();
         collector

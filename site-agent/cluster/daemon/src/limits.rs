@@ -38,6 +38,9 @@ pub const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub const MISSING_AGENT_REPORT_DELAY: Duration = Duration::from_secs(3);
 /// A ring link that is silent for this long is reported as faulty.
 pub const SILENT_RING_LINK_REPORT_DELAY: Duration = Duration::from_secs(2);
+/// A restarted peer can look like a clone for a moment, so the fault must outlast its retention.
+pub const CLONED_PEER_REPORT_DELAY: Duration =
+    tierce_transport::limits::FAULT_RETENTION.saturating_add(Duration::from_secs(10));
 /// A node that leaves waits at most this long for another node's agent to take over.
 pub const AGENT_HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A leaving node waits at most this long for its agent to renew the lease once more, and then

@@ -170,6 +170,12 @@ impl RelayServer {
                 remedy!("type it on the node that acts; restart or stop this agent with systemctl"),
             );
         }
+        // The active agent would report the health of the original.
+        if matches!(request, ControlOp::Status { .. })
+            && let Some(clone) = crate::clones::cloned_node_finding(&config)
+        {
+            return refuse(clone.text, "this machine takes no part in its site", clone.remedy);
+        }
         let is_read_only = matches!(
             request,
             ControlOp::Status { .. }

@@ -191,6 +191,7 @@ impl AgentSnapshot {
         }
         let configured = self.config.ticket(ticket.name.as_str());
         if is_local
+            && self.config.cluster.is_none()
             && configured.is_none_or(|c| {
                 c.resources.is_empty()
                     && c.data.is_none()

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use tierce_api::finding::Finding;
 use tierce_api::health::DISK_STALL_THRESHOLD;
 use tierce_cib::views::teardown::TIMEOUT_NODE_ATTRIBUTE_PREFIX;
 use tierce_coordinator::Role;
 use tierce_fencing::FailureKind;
+use tierce_remedy::remedy;
 use tierce_scheduler::history::StatusChange;
+use tierce_transport::link::LinkFault;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
@@ -17,14 +20,15 @@ use super::protection::ProtectionCache;
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
 use crate::carrier;
 use crate::findings::{
-    AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX, FENCE_DELAY_ATTR,
-    FENCE_DEVICE_FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, NO_CARRIER_ATTR_PREFIX,
+    AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CLONED_PEER_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX,
+    FENCE_DELAY_ATTR, FENCE_DEVICE_FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, NO_CARRIER_ATTR_PREFIX,
     OUTDATED_PROGRAM_ATTR, RING_LINK_FAULT_ATTR_PREFIX, SBD_FAULT_ATTR, STALLED_DISK_ATTR,
     UNREADABLE_RESOURCE_RECORD_ATTR, UNREPAIRED_SETTING_ATTR, ip_address_resources,
     transient_attributes,
 };
 use crate::limits::{
-    MISSING_AGENT_REPORT_DELAY, SBD_FAULT_REPORT_DELAY, SILENT_RING_LINK_REPORT_DELAY,
+    CLONED_PEER_REPORT_DELAY, MISSING_AGENT_REPORT_DELAY, SBD_FAULT_REPORT_DELAY,
+    SILENT_RING_LINK_REPORT_DELAY,
 };
 use crate::repairs::{self, RepairEvent};
 use crate::view::{MembershipView, PathCondition};
@@ -35,6 +39,7 @@ pub(super) struct HealthState {
     pub(super) protection_cache: ProtectionCache,
     recent_repairs: Vec<RepairEvent>,
     local_agent_missing_since: Option<Duration>,
+    cloned_peer_since: Option<Duration>,
     sbd_fault_since: Option<Duration>,
     /// Maps each fence device whose last check failed to the kind of failure.
     fence_device_failures: BTreeMap<String, &'static str>,
@@ -82,6 +87,7 @@ impl NodeTask {
         {
             faults.insert(repairs::REPAIRS_ATTRIBUTE.to_owned(), json);
         }
+        faults.extend(self.cloned_peer_attribute().await);
         faults.extend(self.alerts.node_attributes_for_failing_agents());
         // The active agent reports the stall of its own node.
         let waits = [self.journal_store.waiting_since(), self.cib_writer.waiting_since()];
@@ -178,6 +184,23 @@ impl NodeTask {
         dead.into_iter()
             .map(|(n, peers)| (format!("{RING_LINK_FAULT_ATTR_PREFIX}{n}"), peers.join(", ")))
             .collect()
+    }
+
+    async fn cloned_peer_attribute(&mut self) -> Option<(String, String)> {
+        let faults = self.membership.status().await.ok()?.link_faults;
+        let (since, now) = (self.health.cloned_peer_since.take(), read_clock().monotonic);
+        let (peer, clone) = faults.iter().find_map(|fault| {
+            let LinkFault::DuplicatePeerId { node, source } = fault else { return None };
+            Some((self.settings.nodes.iter().find(|peer| peer.id == node.0)?, source.ip()))
+        })?;
+        let since = *self.health.cloned_peer_since.insert(since.unwrap_or(now));
+        (since + CLONED_PEER_REPORT_DELAY <= now).then_some(())?;
+        let (name, original) = (&peer.name, peer.addresses.first()?.ip());
+        let finding = Finding::site_fault(
+            format!("a clone of {name} runs at {clone} and is ignored; {name} is at {original}"),
+            remedy!("on the clone: systemctl disable --now tierce-agent"),
+        );
+        Some((CLONED_PEER_ATTR.to_owned(), serde_json::to_string(&finding).ok()?))
     }
 
     /// Returns one node attribute for each IP address resource whose network interface has no

@@ -108,7 +108,14 @@ pub struct TicketRecord {
     /// `None` as long as no site has reported an endpoint for the ticket.
     pub endpoints: Option<EndpointReport>,
     /// The credentials with which programs may borrow the ticket at this site (L8).
-    pub credentials: BTreeMap<CredentialName, TokenDigest>,
+    pub credentials: BTreeMap<CredentialName, CredentialRecord>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CredentialRecord {
+    pub token: TokenDigest,
+    /// Covers the agents' addresses in the credential, which a new or removed node outdates.
+    pub addresses_checksum: u32,
 }
 
 /// Identifies a credential's secret. Only the site that has issued it can compute the digest.
@@ -133,7 +140,7 @@ pub enum TicketUpdate {
     Endpoints(EndpointReport),
     ProbeFailure(Option<Fault>),
     /// Adds a credential. `None` revokes it.
-    Credential(CredentialName, Option<TokenDigest>),
+    Credential(CredentialName, Option<CredentialRecord>),
 }
 
 /// The result of starting the resources under one grant.

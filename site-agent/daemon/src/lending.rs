@@ -3,6 +3,7 @@
 use std::io;
 use std::net::TcpListener;
 
+use sha2::{Digest as _, Sha256};
 use tierce_config::Config;
 use tierce_lender::{ApiIdentity, LedgerTicket, LedgerView, LenderOptions, Update};
 use tierce_member::MemberHandle;
@@ -17,6 +18,14 @@ use crate::shared::AgentContext;
 
 pub(crate) fn api_identity(member: &MemberHandle) -> io::Result<ApiIdentity> {
     ApiIdentity::new(|purpose| member.derive_secret(purpose))
+}
+
+/// Covers the addresses that a new credential would get, in any order.
+pub(crate) fn api_addresses_checksum(config: &Config) -> u32 {
+    let mut addresses = config.api_client_addresses();
+    addresses.sort();
+    let digest = Sha256::digest(addresses.join(" "));
+    u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
 
 /// Returns `None` if `config` has no API.
@@ -67,7 +76,7 @@ impl AgentContext {
                     grant.site == site && is_inherited(grant.term, first_session)
                 }),
                 tokens: (ticket.records.get(site).into_iter())
-                    .flat_map(|record| record.credentials.values().copied())
+                    .flat_map(|record| record.credentials.values().map(|c| c.token))
                     .collect(),
             };
             let tickets = registry.tickets().map(|t| (t.name.to_string(), entry(t))).collect();

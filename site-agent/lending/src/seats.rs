@@ -87,6 +87,11 @@ pub struct SeatTable {
 }
 
 impl SeatTable {
+    /// Until it is opened, the table only renews up to `max_seats` inherited borrowers.
+    pub fn new(max_seats: u32) -> Self {
+        Self { max_seats: max_seats as usize, ..Self::default() }
+    }
+
     /// Admits up to `max_seats` borrowers from now on.
     pub fn open(&mut self, max_seats: u32) {
         (self.admission, self.max_seats) = (Admission::Open, max_seats as usize);
@@ -138,8 +143,11 @@ impl SeatTable {
         if context.may_have_inherited_borrowers() && !is_active(Bug::InheritedSeatsReused) {
             return Err(SeatRefusal::Inherited);
         }
-        let is_full = self.taken_seats(context.now).count() >= self.max_seats;
-        if is_full && !is_active(Bug::SeatsUnbounded) { Err(SeatRefusal::Full) } else { Ok(offer) }
+        if self.is_full(context.now) { Err(SeatRefusal::Full) } else { Ok(offer) }
+    }
+
+    fn is_full(&self, now: HolderTime) -> bool {
+        self.taken_seats(now).count() >= self.max_seats && !is_active(Bug::SeatsUnbounded)
     }
 
     /// Gives `borrower` a seat. A repeated request gets the same one. `received_at` is when the
@@ -192,7 +200,9 @@ impl SeatTable {
         let may_be_inherited =
             context.may_have_inherited_borrowers() && !self.returned.contains(borrower);
         let inherited = || Seat { loan: Loan { term, ..Loan::default() }, ..Seat::default() };
-        let previous = self.seat_of(context, borrower).or_else(|| may_be_inherited.then(inherited));
+        let previous = self
+            .seat_of(context, borrower)
+            .or_else(|| (may_be_inherited && !self.is_full(context.now)).then(inherited));
         let previous = previous.filter(|seat| seat.loan.term == term).ok_or(SeatRefusal::Lost)?;
 
         let (mut seat, finish_by) = (previous, self.finish_by());

@@ -72,12 +72,13 @@ fn planned_stop_renews_until_its_timeout() {
 fn restarted_agent_only_renews_until_the_old_lease_has_ended() {
     let timing = timing();
     let context = |ms| LendingContext { inherited_until: at(6_000), ..renewed_at(&timing, ms) };
-    let mut table = SeatTable::default();
+    let mut table = SeatTable::new(1);
     let without_lease = LendingContext { offer: None, ..context(0) };
     assert_eq!(table.renew(&without_lease, &borrower(1), TERM, at(0)), Err(SeatRefusal::Closed));
     assert!(table.renew(&context(0), &borrower(1), TERM, at(0)).is_ok());
-    assert!(table.renew(&context(0), &borrower(2), Term(6), at(0)).is_err());
+    assert_eq!(table.renew(&context(0), &borrower(2), TERM, at(0)), Err(SeatRefusal::Lost));
     table.open(2);
+    assert!(table.renew(&context(0), &borrower(2), Term(6), at(0)).is_err());
     table.return_seat(&borrower(1));
     assert_eq!(table.renew(&context(1), &borrower(1), TERM, at(1)), Err(SeatRefusal::Lost));
     assert_eq!(table.free_seat(&context(5_999)), Err(SeatRefusal::Inherited));

@@ -227,10 +227,8 @@ fn site_without_a_borrower_gets_no_ticket_and_hands_its_own_on() {
 
 /// Each borrower counts its starts in one file.
 fn borrowers_and_a_flood_move_no_ticket(count: usize) {
-    let Some(rig) = start(LeasePreset::WAN, "{ seats = 1000, on-demand = true }", "") else {
-        return;
-    };
-    rig.grant(0).unwrap();
+    let Some(mut rig) = start(LeasePreset::WAN, "{ seats = 1000 }", "") else { return };
+    serve_at_first_site(&mut rig, Workload::Plain);
     let (log, term) =
         (rig.path("many.log"), rig.wait("a term", |rig| rig.ticket(0)?.term).unwrap());
     let borrower = |_| {
@@ -238,7 +236,7 @@ fn borrowers_and_a_flood_move_no_ticket(count: usize) {
         command.args(["--", "sleep", "infinity"]);
         rig.machine(0).start_process("borrower", command, &log).unwrap()
     };
-    let _borrowers: Vec<_> = (0..count).map(borrower).collect();
+    let _borrowers: Vec<_> = (1..count).map(borrower).collect();
     let running = |rig: &LendingRig| Some(rig.ticket(0)?.borrowers?.running as usize);
     rig.wait("all run", |rig| running(rig).filter(|running| *running == count)).unwrap();
 
@@ -320,14 +318,56 @@ fn reload_changes_lending_only_while_the_ticket_is_free() {
 }
 
 #[test]
-fn daemon_in_a_container_ends_although_the_first_process_is_frozen() {
-    let Some(mut rig) = start(LeasePreset::THREE_SECONDS, "{}", "") else { return };
+fn daemon_in_a_container_ends_whichever_processes_are_frozen() {
+    let lend = "{ stop-timeout = '1s' }";
+    let Some(mut rig) = start(LeasePreset::THREE_SECONDS, lend, "") else { return };
     serve_at_first_site(&mut rig, Workload::DaemonInContainer);
-    nix::sys::signal::kill(rig.borrowers[0].processes()[1], Signal::SIGSTOP).unwrap();
-    move_to(&rig, 1);
-    rig.wait("the next command", |rig| rig.borrowers[1].witness.is_running().then_some(()))
-        .unwrap();
+    // The container outlives the first two moves. The first process and the keeper are frozen last.
+    for (site, frozen_count) in [(0, 0), (1, 1), (0, 2)] {
+        let frozen = &rig.borrowers[site].processes()[1..][..frozen_count];
+        let signal = |signal| frozen.iter().map(move |pid| nix::sys::signal::kill(*pid, signal));
+        signal(Signal::SIGSTOP).for_each(Result::unwrap);
+        move_to(&rig, 1 - site);
+        let has_moved = |rig: &LendingRig| rig.borrowers[1 - site].witness.is_running();
+        rig.wait("the next command", |rig| has_moved(rig).then_some(())).unwrap();
+        assert!(!rig.borrowers[site].witness.is_running());
+        signal(Signal::SIGCONT).for_each(drop);
+    }
     assert_eq!(rig.overlap_since(MonoTime(0)), Duration::ZERO);
+}
+
+#[test]
+fn move_after_a_restart_keeps_the_borrower_running_while_it_waits() {
+    let Some(mut rig) = start(LeasePreset::WAN, "{}", "") else { return };
+    serve_at_first_site(&mut rig, Workload::Plain);
+    rig.play_fault(BorrowerFault::RestartAgent, Duration::from_secs(2), false).unwrap();
+    move_to(&rig, 1);
+    rig.wait("the next command", |rig| rig.running_borrower().filter(|b| *b == 1)).unwrap();
+    let runs = rig.runs();
+    assert!(
+        runs[1].started_at.duration_since(runs[0].ended_at) < rig.lease_duration / 4,
+        "{runs:?}"
+    );
+}
+
+#[test]
+fn status_names_a_credential_with_old_addresses_until_it_is_revoked() {
+    let Some(mut rig) = start(LeasePreset::LAN, "{ on-demand = true }", "") else { return };
+    let is_named = |rig: &LendingRig| {
+        let status = rig.call(0, &GetStatus { linear: false })?.ok()?;
+        Some(status.findings.iter().any(|finding| finding.text.contains("credential borrower-1")))
+    };
+    assert_eq!(is_named(&rig), Some(false));
+    let path = machines(&mut rig).config_path(0);
+    let config = fs::read_to_string(&path).unwrap().replace(&format!(":{API_PORT}"), ":9936");
+    fs::write(path, config).unwrap();
+    machines(&mut rig).kill_daemon(0);
+    machines(&mut rig).start_daemon(0).unwrap();
+    rig.wait("the finding", |rig| is_named(rig).filter(|is_named| *is_named)).unwrap();
+    let revoke =
+        ControlOp::RevokeCredential { name: TICKET.into(), credential: "borrower-1".into() };
+    rig.wait("the revocation", |rig| rig.call(0, &revoke)?.ok()).unwrap();
+    rig.wait("its end", |rig| is_named(rig).filter(|is_named| !is_named)).unwrap();
 }
 
 #[test]
@@ -344,4 +384,29 @@ fn leftover_processes_get_a_moment_and_no_more() {
     process.signal(Signal::SIGTERM).unwrap();
     assert_eq!(wait_for("its end", TIMEOUT, || process.exit_status()).code(), Some(4));
     assert_ne!(run_if_held(&rig, 0, "echo $$"), run_if_held(&rig, 0, "echo $$"));
+}
+
+#[test]
+fn move_lets_a_pool_drain_and_reports_the_job_that_it_skips() {
+    let Some(rig) = start(LeasePreset::WAN, "{ seats = 3, on-demand = true }", "") else { return };
+    rig.grant(0).unwrap();
+    let (log, finish) = (rig.path("workers"), rig.path("finish"));
+    let wait_for_line =
+        |line| wait_for(line, TIMEOUT, || fs::read_to_string(&log).unwrap().contains(line));
+    let pool = "trap 'echo draining; wait; exit' TERM
+        (echo pool up; until [ -e $0 ]; do sleep 0.1; done; echo task done) & wait";
+    let shell = "(trap 'echo child stopped; exit' TERM; echo shell up; sleep 600 & wait); true";
+    let _workers = [(pool, "pool up"), (shell, "shell up")].map(|(script, line)| {
+        let mut command = rig.run_command(0);
+        command.args(["--", "sh", "-c", script]).arg(&finish);
+        let process = rig.machine(0).start_process("worker", command, &log).unwrap();
+        wait_for_line(line);
+        process
+    });
+    rig.move_to(1, Duration::from_millis(1));
+    wait_for_line("draining");
+    wait_for_line("child stopped");
+    assert_eq!(run_if_held(&rig, 0, "true").0, Some(75));
+    fs::write(finish, "").unwrap();
+    wait_for_line("task done");
 }

@@ -420,6 +420,10 @@ impl Registry {
     ) -> Result<RegistryEvent, SkipReason> {
         if let Some(id) = self.ticket_ids_by_name.get(name).copied() {
             let t = self.ticket_mut(id)?;
+            // A grant can overtake the command, which was checked while the ticket was free (L5).
+            if t.policy.is_lent && !policy.is_lent && t.holder().is_some() {
+                return Err(SkipReason::HasHolder(name.clone()));
+            }
             t.policy = policy.clone();
             t.push_history(entry, TicketChange::PolicyChanged);
             return Ok(RegistryEvent::TicketSet { ticket: id, is_new: false });

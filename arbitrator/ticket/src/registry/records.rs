@@ -99,14 +99,14 @@ impl Registry {
             TicketUpdate::Lapse(lapse) => record.last_lapse = Some(lapse),
             TicketUpdate::DrilledAt(seconds) => record.drilled_at = Some(seconds),
             TicketUpdate::Credential(name, None) => _ = record.credentials.remove(&name),
-            TicketUpdate::Credential(name, Some(digest)) => {
-                if record.credentials.get(&name).is_some_and(|known| *known != digest) {
+            TicketUpdate::Credential(name, Some(credential)) => {
+                if record.credentials.get(&name).is_some_and(|known| *known != credential) {
                     return Err(SkipReason::CredentialExists(name));
                 }
                 if record.credentials.len() >= MAX_CREDENTIALS {
                     return Err(SkipReason::TooManyCredentials);
                 }
-                record.credentials.insert(name, digest);
+                record.credentials.insert(name, credential);
             }
             TicketUpdate::Moved { to, took_ms } => _ = record.move_durations_ms.insert(to, took_ms),
         }

@@ -123,6 +123,19 @@ fn entries_commands_and_snapshots_have_their_golden_bytes() {
 }
 
 #[test]
+fn held_ticket_stays_lent() {
+    let (_, mut registry) = build_sample_history();
+    let held = registry.tickets().find(|ticket| ticket.holder().is_some()).unwrap().clone();
+    let ops = [true, false].map(|is_lent| Op::SetTicket {
+        name: held.name.clone(),
+        policy: TicketPolicy { is_lent, ..held.policy.clone() },
+    });
+    let (index, payload) = (registry.last_applied().next(), EntryPayload::Batch(ops.to_vec()));
+    registry.apply_trusted_entry(&Entry { index, raft_term: RaftTerm(1), wall_ms: 0, payload });
+    assert!(registry.ticket(held.id).unwrap().policy.is_lent);
+}
+
+#[test]
 fn snapshot_round_trips() {
     let (_, registry) = build_sample_history();
     assert_eq!(Registry::from_bytes(&registry.to_bytes()), Ok(registry));

@@ -162,7 +162,9 @@ impl RunnerTask {
     pub(super) fn handle_seat_usage(&mut self, ticket: &str, usage: SeatUsage) {
         if let Some(index) = self.index_by_name.get(ticket).copied() {
             self.tickets[index].borrowers.usage = usage;
-            self.tickets_with_pending_effects.insert(index);
+            let is_lent = self.tickets[index].settings.lend().is_some();
+            let input = Input::InheritedBorrowers(is_lent && usage.are_seats_withheld);
+            self.step_state_machine(super::now(), index, input);
             self.report_readiness();
         }
     }

@@ -623,6 +623,9 @@ impl RunnerTask {
     /// New tickets are added and probed at once. Existing tickets get their new settings after
     /// their resources have stopped, unless only their endpoints change.
     fn load_ticket_settings(&mut self, tickets: &[TicketConfig]) {
+        // A data driver looks its ticket up, to find the sites with a copy.
+        self.options.config.tickets =
+            tickets.iter().filter(|t| t.data.is_some()).cloned().collect();
         let now = clock::now();
         let has_guard = self.guard.is_enabled();
         let mut configured_names = BTreeSet::new();
@@ -730,6 +733,9 @@ impl RunnerTask {
         entry.state_machine.resume_after_reconfigure(now);
         self.release_unused_endpoints(&old);
         self.publish_lend_settings(index);
+        if self.tickets[index].settings.lend().is_none() {
+            self.step_state_machine(now, index, Input::InheritedBorrowers(false));
+        }
         // Probe all resources now, because a newly configured one may be running already. The
         // standby's periodic probes would miss it if it has no monitor.
         self.step_state_machine(now, index, Input::PrepareTakeover);

@@ -107,7 +107,7 @@ impl AgentSnapshot {
         })
     }
 
-    pub(super) fn untrusted_node_warning(&self) -> Option<Finding> {
+    pub(super) fn untrusted_node_finding(&self) -> Option<Finding> {
         let mut addresses = self.config.local_member()?.addresses.iter();
         let address = addresses.find(|a| self.local.keys.untrusted_node_addresses.contains(*a))?;
         Some(Finding::site_fault(

@@ -71,6 +71,7 @@ impl AgentSnapshot {
         let mut findings = Vec::new();
         if self.member_state.is_quorate() {
             findings.extend(self.member_findings());
+            findings.extend(self.untrusted_node_finding());
             findings.extend(self.unconfigured_ticket_findings(tickets));
             let sites = self.member_state.voting_sites();
             for ticket in tickets {
@@ -78,6 +79,7 @@ impl AgentSnapshot {
                 findings.extend(self.probe_findings(ticket));
                 findings.extend(divergence_finding(ticket));
                 findings.extend(self.copy_findings(ticket));
+                findings.extend(self.outdated_credential_finding(ticket));
                 findings.extend(
                     sites.iter().filter_map(|site| self.standby_fault_finding(ticket, site)),
                 );

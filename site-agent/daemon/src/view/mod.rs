@@ -4,6 +4,7 @@
 
 mod certificates;
 mod copies;
+mod credentials;
 mod differences;
 pub(crate) mod findings;
 mod headroom;

@@ -113,6 +113,8 @@ pub enum Input {
     /// The ticket cannot be held here: its endpoints belong to another holder, or the guard refuses
     /// the ticket.
     AbandonStart(String),
+    /// Says whether borrowers that only a previous agent knew may still run.
+    InheritedBorrowers(bool),
     /// After an error, the endpoints may still be open.
     EndpointsClosed {
         operation_id: u64,
@@ -236,6 +238,12 @@ pub struct TicketStateMachine {
     lease_stop_at: HolderTime,
     /// Cleared if the lease expires during the stop, which then becomes urgent.
     is_stop_planned: bool,
+    /// A previous agent's borrowers may still run, so no stop can be confirmed yet (L3).
+    may_have_inherited_borrowers: bool,
+    /// A planned stop waits for that, and the service runs meanwhile.
+    has_deferred_stop: bool,
+    /// The current stop has ended everything but the borrowers.
+    has_stopped_locally: bool,
     stop_error: Option<String>,
     reported_stop_failure: StopFailureLevel,
     last_operation_id: u64,
@@ -262,6 +270,9 @@ impl TicketStateMachine {
             is_reconfiguring: false,
             lease_stop_at: HolderTime::default(),
             is_stop_planned: false,
+            may_have_inherited_borrowers: false,
+            has_deferred_stop: false,
+            has_stopped_locally: false,
             stop_error: None,
             reported_stop_failure: StopFailureLevel::None,
             last_operation_id: 0,
@@ -368,7 +379,9 @@ impl TicketStateMachine {
             RunGoal::Up if self.start_error.is_some() => None,
             RunGoal::Up => {
                 let due = |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_monitor_at(plan);
-                self.resources.iter().zip(&self.plan.resources).filter_map(due).chain(retries).min()
+                let monitors = self.resources.iter().zip(&self.plan.resources).filter_map(due);
+                let lease_expires_at = self.has_deferred_stop.then_some(self.lease_stop_at);
+                monitors.chain(retries).chain(lease_expires_at).min()
             }
             RunGoal::Down { .. } if self.is_goal_reached => {
                 let due =
@@ -393,6 +406,9 @@ impl TicketStateMachine {
         match input {
             Input::Run(term) => self.handle_run_command(now, term),
             Input::Stop { term, stop_at } => self.handle_stop_command(now, term, stop_at, false),
+            Input::PlannedStop { term, .. } if term == self.term && self.must_defer_stop(now) => {
+                self.has_deferred_stop = true;
+            }
             Input::PlannedStop { term, stop_at } => {
                 self.handle_stop_command(now, term, stop_at, now < self.lease_stop_at);
             }
@@ -441,13 +457,15 @@ impl TicketStateMachine {
                 }
                 self.is_goal_reached &= !self.should_run(); // `Started` must be reported again
             }
+            Input::InheritedBorrowers(may_run) => self.may_have_inherited_borrowers = may_run,
             Input::Tick => {}
         }
         self.reconcile(now);
     }
 
     fn handle_run_command(&mut self, now: HolderTime, term: Term) {
-        let is_repeated = term == self.term && self.start_error.is_none();
+        let cancels_stop = term >= self.term && std::mem::take(&mut self.has_deferred_stop);
+        let is_repeated = term == self.term && self.start_error.is_none() && !cancels_stop;
         if term < self.term || (is_repeated && self.goal == RunGoal::Up) {
             return;
         }

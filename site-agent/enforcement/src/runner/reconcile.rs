@@ -10,6 +10,7 @@ use super::{
 
 impl TicketStateMachine {
     pub(super) fn reconcile(&mut self, now: HolderTime) {
+        self.begin_deferred_stop_if_due(now);
         self.enforce_stop_deadline(now);
         match self.goal.clone() {
             RunGoal::Unknown { adopt_until } => {
@@ -172,8 +173,15 @@ impl TicketStateMachine {
         }
         let is_stopped =
             |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
-        if self.endpoint_state == EndpointState::Closed && self.resources.iter().all(is_stopped) {
+        let is_stopped_locally = self.endpoint_state == EndpointState::Closed
+            && (self.resources.iter().zip(&self.plan.resources)).all(|(resource, plan)| {
+                is_stopped(resource) || plan.kind == ResourceKind::Borrowers
+            });
+        if is_stopped_locally && self.resources.iter().all(is_stopped) {
             self.complete_stop(now, is_requested);
+        } else if is_stopped_locally && !self.is_stop_planned && !self.has_stopped_locally {
+            // A silent borrower's seat expires only after the guard's last resort is due.
+            self.complete_local_stop();
         } else if now >= last_resort_at && self.reported_stop_failure == StopFailureLevel::Failed {
             self.reported_stop_failure = StopFailureLevel::Overdue;
             let reason = "the last resort is due and a resource may still be running".to_owned();
@@ -181,16 +189,21 @@ impl TicketStateMachine {
         }
     }
 
-    fn complete_stop(&mut self, now: HolderTime, is_requested: bool) {
-        let term = self.term;
-        self.is_goal_reached = true;
+    fn complete_local_stop(&mut self) {
+        self.has_stopped_locally = true;
         if self.plan.has_endpoints {
             self.effects.push_back(Effect::WithdrawRoute);
         }
         if self.plan.requires_guard {
             self.guard_state = GuardState::Disarmed;
-            self.effects.push_back(Effect::DisarmGuard(term));
+            self.effects.push_back(Effect::DisarmGuard(self.term));
         }
+    }
+
+    fn complete_stop(&mut self, now: HolderTime, is_requested: bool) {
+        let term = self.term;
+        self.is_goal_reached = true;
+        self.complete_local_stop();
         if is_requested {
             self.notify_agent(LifecycleEvent::Stopped {
                 term,

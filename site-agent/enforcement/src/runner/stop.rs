@@ -11,7 +11,7 @@ use tierce_ticket::time::HolderTime;
 
 use super::{
     Action, Effect, EndpointState, GuardState, LifecycleEvent, ResourceKind, ResourceRunState,
-    RunGoal, StopFailureLevel, TicketStateMachine,
+    RunGoal, RunPhase, StopFailureLevel, TicketStateMachine,
 };
 use crate::limits::{
     DEFAULT_STOP_TIMEOUT, MAX_STOP_RETRY_TIMEOUT, MAX_UNIT_STOP_TIMEOUT, MIN_URGENT_STOP_TIMEOUT,
@@ -88,6 +88,20 @@ impl TicketStateMachine {
         self.is_stop_planned && !self.is_goal_reached && matches!(self.goal, RunGoal::Down { .. })
     }
 
+    /// A stop that began now would only make the outage longer.
+    pub(super) fn must_defer_stop(&self, now: HolderTime) -> bool {
+        self.may_have_inherited_borrowers
+            && matches!(self.phase(), RunPhase::Starting | RunPhase::Running)
+            && now < self.lease_stop_at
+    }
+
+    pub(super) fn begin_deferred_stop_if_due(&mut self, now: HolderTime) {
+        if self.has_deferred_stop && !self.must_defer_stop(now) {
+            self.has_deferred_stop = false;
+            self.handle_stop_command(now, self.term, self.lease_stop_at, now < self.lease_stop_at);
+        }
+    }
+
     pub(super) fn handle_stop_command(
         &mut self,
         now: HolderTime,
@@ -142,6 +156,8 @@ impl TicketStateMachine {
         self.goal_set_at = now;
         self.is_goal_reached = false;
         self.is_stop_planned = false;
+        self.has_deferred_stop &= !is_requested;
+        self.has_stopped_locally = false;
         self.start_error = None;
         self.is_reconfiguring = false;
         self.stop_error = None;

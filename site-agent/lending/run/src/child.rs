@@ -18,15 +18,16 @@ use nix::unistd::{AccessFlags, Pid, access, getpid, pipe2};
 use tierce_ticket::time::HolderTime;
 
 use crate::error::Error;
-use crate::keeper::{self, Containment, Instruction};
+use crate::keeper::{self, Instruction, Isolation};
 use crate::now;
+use crate::tether::spawn_anchor;
 
 const DEFAULT_SEARCH_PATH: &str = "/bin:/usr/bin";
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Launcher {
     command: Vec<OsString>,
-    containment: Containment,
+    isolation: Isolation,
     /// Children that the process had before it became `tierce run`. They belong to no run.
     foreign_children: Vec<Pid>,
 }
@@ -34,7 +35,7 @@ pub(crate) struct Launcher {
 /// One run of the command.
 pub(crate) struct Run {
     keeper: Pid,
-    containment: Containment,
+    isolation: Isolation,
     instructions: File,
     was_killed: bool,
 }
@@ -53,16 +54,18 @@ impl Launcher {
             .and_then(|_| set_child_subreaper(true))
             .map_err(Error::system("cannot adopt orphans"))?;
         let foreign_children = if Self::reap_orphans() { list_children() } else { Vec::new() };
-        let containment = if is_group_only {
-            Containment::Group
+        let isolation = if is_group_only {
+            Isolation::Group
         } else {
-            match try_namespace() {
-                Ok(()) => Containment::Namespace,
-                Err(_) if is_first_process() => Containment::Group,
+            match try_isolation(Isolation::Namespace) {
+                Ok(isolation) => isolation,
+                Err(_) if is_first_process() => spawn_anchor()
+                    .and_then(|anchor| try_isolation(Isolation::Container { anchor }))
+                    .map_err(Error::Untethered)?,
                 Err(error) => return Err(Error::Uncontained(error.to_string())),
             }
         };
-        Ok(Self { command: command.to_vec(), containment, foreign_children })
+        Ok(Self { command: command.to_vec(), isolation, foreign_children })
     }
 
     /// The command starts only after the keeper's timer is set to `kill_at` (L2).
@@ -71,7 +74,7 @@ impl Launcher {
         kill_at: HolderTime,
         environment: &[(&str, String)],
     ) -> Result<Run, Error> {
-        Run::spawn(self.containment, kill_at, &self.command, environment)
+        Run::spawn(self.isolation, kill_at, &self.command, environment)
             .map_err(Error::system("cannot start the command"))
     }
 
@@ -93,7 +96,7 @@ impl Launcher {
         if !Self::reap_orphans() {
             return true;
         }
-        if is_first_process() && run.containment == Containment::Group {
+        if is_first_process() && run.isolation != Isolation::Namespace {
             let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
             return false;
         }
@@ -110,7 +113,7 @@ impl Launcher {
 impl Run {
     #[expect(clippy::disallowed_methods, reason = "the keeper runs for as long as the lease lasts")]
     fn spawn(
-        containment: Containment,
+        isolation: Isolation,
         kill_at: HolderTime,
         command: &[OsString],
         environment: &[(&str, String)],
@@ -122,12 +125,12 @@ impl Run {
         // This path still works after an upgrade has replaced the file.
         let keeper = Command::new("/proc/self/exe")
             .arg0(keeper::PROGRAM_NAME)
-            .args([containment.word(), &reader.as_raw_fd().to_string()])
+            .args([isolation.to_argument(), reader.as_raw_fd().to_string()])
             .args(command)
             .envs(environment.iter().cloned())
             .spawn()?;
         let keeper = Pid::from_raw(keeper.id().cast_signed());
-        Ok(Self { keeper, containment, instructions, was_killed: false })
+        Ok(Self { keeper, isolation, instructions, was_killed: false })
     }
 
     pub(crate) fn set_kill_time(&mut self, kill_at: HolderTime) {
@@ -144,7 +147,7 @@ impl Run {
     }
 
     pub(crate) fn shares_process_group(&self) -> bool {
-        self.containment == Containment::Namespace
+        self.isolation == Isolation::Namespace
     }
 
     /// Reaps all children that have ended. Returns the command's exit code if the keeper is one.
@@ -172,12 +175,12 @@ fn is_first_process() -> bool {
 }
 
 /// Runs a keeper without a command. It exits with the error number of what has failed.
-fn try_namespace() -> io::Result<()> {
-    let trial = Run::spawn(Containment::Namespace, now() + TRIAL_TIMEOUT, &[], &[])?;
+fn try_isolation(isolation: Isolation) -> io::Result<Isolation> {
+    let trial = Run::spawn(isolation, now() + TRIAL_TIMEOUT, &[], &[])?;
     let status = waitpid(trial.keeper, None)?;
     Launcher::reap_orphans();
     match status {
-        WaitStatus::Exited(_, 0) => Ok(()),
+        WaitStatus::Exited(_, 0) => Ok(isolation),
         WaitStatus::Exited(_, errno) => Err(io::Error::from_raw_os_error(errno)),
         _ => Err(io::Error::other("the trial was killed")),
     }

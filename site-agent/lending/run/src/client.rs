@@ -53,7 +53,7 @@ pub(crate) struct Pace {
     /// How long the agent may hold a request back.
     pub(crate) wait: Duration,
     /// An answer is overdue this long after the wait, and abandoned after three times as long.
-    pub(crate) patience: Duration,
+    pub(crate) response_timeout: Duration,
     /// The least time between two requests to one address.
     pub(crate) retry: Duration,
 }
@@ -223,19 +223,20 @@ impl Client {
     pub(crate) fn poll(&mut self, pace: Pace) -> HolderTime {
         let now = now();
         let is_overdue = now >= self.overdue_at;
-        let mut next_poll_at = if is_overdue { now + pace.patience } else { self.overdue_at };
+        let mut next_poll_at =
+            if is_overdue { now + pace.response_timeout } else { self.overdue_at };
         let wait = if self.needs_prompt_answer { Duration::ZERO } else { pace.wait };
         for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
             if index != self.preferred_endpoint && !is_overdue {
                 continue;
             }
             // After a cut, a new connection is quicker than the retransmissions of the old one.
-            let is_late = |since: HolderTime| now >= since + pace.wait + pace.patience;
+            let is_late = |since: HolderTime| now >= since + pace.wait + pace.response_timeout;
             let wait = match endpoint.pending_since {
                 None => wait,
                 Some(since) if is_late(since) => Duration::ZERO,
                 Some(since) => {
-                    next_poll_at = next_poll_at.min(since + pace.wait + pace.patience);
+                    next_poll_at = next_poll_at.min(since + pace.wait + pace.response_timeout);
                     continue;
                 }
             };
@@ -243,7 +244,7 @@ impl Client {
                 let (borrower, wait_ms) = (self.borrower.clone(), wait.as_millis() as u64);
                 let request = LeaseRequest { borrower, term: self.term, wait_ms };
                 let (connector, events) = (endpoint.connector.clone(), self.events.clone());
-                let timeout = wait + pace.patience * 3;
+                let timeout = wait + pace.response_timeout * 3;
                 let call = move || call(&connector, index, request, timeout, &events);
                 endpoint.pending_since = std::thread::Builder::new().spawn(call).ok().map(|_| now);
                 endpoint.next_request_at = now + pace.retry;
@@ -267,7 +268,7 @@ impl Client {
                 endpoint.next_request_at = HolderTime::default();
             }
             self.preferred_endpoint = response.endpoint;
-            self.overdue_at = now() + pace.wait + pace.patience;
+            self.overdue_at = now() + pace.wait + pace.response_timeout;
         } else if response.endpoint == self.preferred_endpoint {
             self.needs_prompt_answer = response.is_renewal;
             self.overdue_at = HolderTime::default();

@@ -30,6 +30,11 @@ pub(crate) enum Error {
          user namespaces, make this the first process of a container, or add --group-only"
     )]
     Uncontained(String),
+    #[error(
+        "this container allows neither a PID namespace nor ptrace ({0}), so a daemon could outlive \
+         the lease; allow one of them, or add --group-only"
+    )]
+    Untethered(io::Error),
     #[error("no agent answers ({0}); the command was not run; check the agent and its `api`")]
     Unreachable(String),
     #[error("{0}")]
@@ -53,7 +58,7 @@ impl Error {
                 105
             }
             Self::UnreadableCredential { .. } | Self::InvalidCredential { .. } => 78,
-            Self::Uncontained(_) => 107,
+            Self::Uncontained(_) | Self::Untethered(_) => 107,
             Self::Unreachable(_) => 102,
             Self::Refused(error) if error.code == ErrorCode::NotFound => 105,
             Self::Refused(error) if error.code.is_transient() => TEMPORARY_FAILURE,

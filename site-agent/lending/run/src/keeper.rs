@@ -7,7 +7,7 @@
 //! - In a namespace, the reaper is the first process. It dies with its parent, and the kernel then
 //!   kills the rest.
 //! - Otherwise the reaper leads a process group. The keeper's death closes a pipe, and the kernel
-//!   then sends SIGKILL to that group.
+//!   then sends SIGKILL to that group. In a container, a [`Tether`] ends the other processes too.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -33,6 +33,7 @@ use tierce_ticket::time::HolderTime;
 
 use crate::error::{CANNOT_EXECUTE, NO_SUCH_PROGRAM, USAGE};
 use crate::now;
+use crate::tether::Tether;
 
 pub(crate) const PROGRAM_NAME: &str = "tierce-keeper";
 /// Processes that outlast the command get SIGTERM after this time, and SIGKILL after twice as long.
@@ -40,22 +41,37 @@ pub(crate) const PROGRAM_NAME: &str = "tierce-keeper";
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
 /// Replaces that time if a stop has killed the command, which is then most likely only a shell.
 const DRAIN_GRACE: Duration = Duration::from_secs(30);
-/// How long before its timer the keeper kills all other processes of a container.
-const SWEEP_LEAD: Duration = Duration::from_millis(20);
+/// How long before its timer the keeper kills all other processes of a container. The timer itself
+/// would end the supervisor too.
+const SWEEP_LEAD: Duration = Duration::from_millis(100);
 /// From fcntl(2). The libc crate lacks it.
 const F_SETSIG: libc::c_int = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Containment {
+pub(crate) enum Isolation {
     Namespace,
+    /// The supervisor is the first process of a container that allows no further namespace.
+    Container {
+        anchor: Pid,
+    },
     Group,
 }
 
-impl Containment {
-    pub(crate) fn word(self) -> &'static str {
+impl Isolation {
+    pub(crate) fn to_argument(self) -> String {
         match self {
-            Self::Namespace => "namespace",
-            Self::Group => "group",
+            Self::Namespace => "namespace".to_owned(),
+            Self::Container { anchor } => format!("container={anchor}"),
+            Self::Group => "group".to_owned(),
+        }
+    }
+
+    fn parse_argument(argument: &str) -> Option<Self> {
+        match argument.strip_prefix("container=") {
+            Some(anchor) => Some(Self::Container { anchor: Pid::from_raw(anchor.parse().ok()?) }),
+            None => {
+                [Self::Namespace, Self::Group].into_iter().find(|i| i.to_argument() == argument)
+            }
         }
     }
 }
@@ -107,19 +123,18 @@ pub(crate) fn exit_code(status: WaitStatus) -> Option<u8> {
     }
 }
 
-/// `args` are the containment, the descriptor of the instructions, and the command. Without a
-/// command, it only tries the containment, and returns 0 or an error number.
+/// `args` are the isolation, the descriptor of the instructions, and the command. Without a
+/// command, it only tries the isolation, and returns 0 or an error number.
 pub(crate) fn main(args: &[OsString]) -> u8 {
-    let [containment, descriptor, command @ ..] = args else { return USAGE };
-    let containment =
-        [Containment::Namespace, Containment::Group].into_iter().find(|c| containment == c.word());
+    let [isolation, descriptor, command @ ..] = args else { return USAGE };
+    let isolation = isolation.to_str().and_then(Isolation::parse_argument);
     let descriptor = descriptor.to_str().and_then(|number| number.parse().ok());
-    let (Some(containment), Some(descriptor @ 0..)) = (containment, descriptor) else {
+    let (Some(isolation), Some(descriptor @ 0..)) = (isolation, descriptor) else {
         return USAGE;
     };
     // SAFETY: the supervisor has passed this descriptor on, and nothing else here owns it.
     let instructions = unsafe { File::from_raw_fd(descriptor) };
-    match keep(containment, instructions, command) {
+    match keep(isolation, instructions, command) {
         Ok(code) => code,
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => exit_code_for(Signal::SIGKILL),
         Err(error) if command.is_empty() => error.raw_os_error().unwrap_or(libc::EINVAL) as u8,
@@ -132,7 +147,7 @@ pub(crate) fn main(args: &[OsString]) -> u8 {
 }
 
 /// Returns in the keeper and in the reaper.
-fn keep(containment: Containment, instructions: File, command: &[OsString]) -> io::Result<u8> {
+fn keep(isolation: Isolation, instructions: File, command: &[OsString]) -> io::Result<u8> {
     // Only the supervisor takes signals, so that the command does not get one three times.
     SigSet::all().thread_block()?;
     let _ = set_name(c"tierce-keeper");
@@ -146,27 +161,29 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
     set_timer(&mut timer, kill_at)?;
 
     let (is_in_container, outer_pid) = (getppid() == Pid::from_raw(1), getpid());
-    if containment == Containment::Namespace {
-        enter_namespaces()?;
-    }
+    let tether = match isolation {
+        Isolation::Namespace => enter_namespaces().map(|()| None)?,
+        Isolation::Container { anchor } => Some(Tether::attach(anchor)?),
+        Isolation::Group => None,
+    };
     let (lifeline, lifeline_writer) = pipe2(OFlag::O_CLOEXEC)?;
     let (signals, signal_writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
     // SAFETY: this process has only one thread.
     let ForkResult::Parent { child: reaper } = (unsafe { fork() })? else {
         std::mem::forget(timer); // a child inherits no timer
         drop((instructions, lifeline_writer, signal_writer));
-        bind_to_keeper(containment, &lifeline)?;
-        if containment == Containment::Namespace {
+        bind_to_keeper(isolation, &lifeline)?;
+        if isolation == Isolation::Namespace {
             // The kernel refuses this if parts of the old /proc are hidden, as in a hardened unit.
             // A container then uses a process group, and keeps its own /proc.
             mount_proc().or_else(|errno| if is_in_container { Err(errno) } else { Ok(()) })?;
             // Otherwise each run would have the number 2, and a stale PID file would look alive.
             let _ = fs::write("/proc/sys/kernel/ns_last_pid", outer_pid.to_string());
         }
-        return reap(containment, &signals.into(), &child_exits, command);
+        return reap(isolation, &signals.into(), &child_exits, command);
     };
     let mut signal_writer = File::from(signal_writer);
-    let sweeps_container = is_in_container && containment == Containment::Group;
+    let sweeps_container = tether.is_some() && !command.is_empty();
     let result = (|| loop {
         let sweep_at = sweeps_container.then(|| kill_at.minus(SWEEP_LEAD));
         wait_until_readable(&instructions, &child_exits, sweep_at)?;
@@ -180,18 +197,26 @@ fn keep(containment: Containment, instructions: File, command: &[OsString]) -> i
             }
         }
         if sweeps_container && now() + SWEEP_LEAD >= kill_at {
-            // A daemon may have left the group, and the supervisor may be frozen.
-            kill(Pid::from_raw(-1), Signal::SIGKILL)?;
-            kill(getpid(), Signal::SIGKILL)?;
+            return Ok(None);
         }
         // The reaper stays a zombie, so that nobody else gets the number of its group.
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         if let Some(code) = exit_code(waitid(Id::Pid(reaper), flags)?) {
-            return Ok(code);
+            return io::Result::Ok(Some(code));
         }
     })();
     let _ = (killpg(reaper, Signal::SIGKILL), kill(reaper, Signal::SIGKILL));
-    result
+    if sweeps_container {
+        // A daemon may have left the group, and the supervisor may be frozen.
+        kill(Pid::from_raw(-1), Signal::SIGKILL)?;
+    }
+    tether.map(Tether::release).transpose()?;
+    if let Some(code) = result? {
+        return Ok(code);
+    }
+    // The supervisor must see the same end as after the timer.
+    kill(getpid(), Signal::SIGKILL)?;
+    Ok(exit_code_for(Signal::SIGKILL))
 }
 
 fn set_timer(timer: &mut Timer, kill_at: HolderTime) -> nix::Result<()> {
@@ -230,10 +255,10 @@ fn has_capabilities() -> io::Result<bool> {
 }
 
 /// Makes the kernel kill this process and its descendants when the keeper ends.
-fn bind_to_keeper(containment: Containment, lifeline: &OwnedFd) -> io::Result<()> {
-    match containment {
-        Containment::Namespace => set_pdeathsig(Signal::SIGKILL)?,
-        Containment::Group => {
+fn bind_to_keeper(isolation: Isolation, lifeline: &OwnedFd) -> io::Result<()> {
+    match isolation {
+        Isolation::Namespace => set_pdeathsig(Signal::SIGKILL)?,
+        Isolation::Container { .. } | Isolation::Group => {
             setpgid(Pid::from_raw(0), Pid::from_raw(0))?;
             set_child_subreaper(true)?;
             for (command, value) in
@@ -255,7 +280,7 @@ fn bind_to_keeper(containment: Containment, lifeline: &OwnedFd) -> io::Result<()
 /// Runs the command, and returns its exit code when all its processes have ended or had their time.
 #[expect(clippy::disallowed_methods, reason = "the command runs for as long as the lease lasts")]
 fn reap(
-    containment: Containment,
+    isolation: Isolation,
     signals: &File,
     child_exits: &SignalFd,
     command: &[OsString],
@@ -270,14 +295,15 @@ fn reap(
         });
     }
     let main_process = Pid::from_raw(command.args(args).spawn()?.id().cast_signed());
-    let everybody = Pid::from_raw(if containment == Containment::Namespace { -1 } else { 0 });
-    let (mut code, mut is_stopping, mut next_step_at) = (None, false, None::<HolderTime>);
+    let everybody = Pid::from_raw(if isolation == Isolation::Group { 0 } else { -1 });
+    let (mut code, mut has_signalled_all, mut next_step_at) = (None, false, None::<HolderTime>);
     loop {
         wait_until_readable(signals, child_exits, next_step_at)?;
         while let Some(Instruction::Signal(signal)) = Instruction::read(signals)? {
-            // A shell passes no SIGTERM on to the program that does the work.
-            if matches!(signal, Signal::SIGTERM | Signal::SIGINT) {
-                is_stopping = true;
+            // As from a terminal, SIGINT reaches all. A pool of workers drains only if its main
+            // process alone gets SIGTERM.
+            if signal == Signal::SIGINT {
+                has_signalled_all = true;
                 let _ = kill(everybody, signal);
             } else if code.is_none() {
                 let _ = kill(main_process, signal);
@@ -298,12 +324,16 @@ fn reap(
             return Ok(code);
         }
         let was_killed = [Signal::SIGTERM, Signal::SIGINT].map(exit_code_for).contains(&code);
-        let grace = if is_stopping && was_killed { DRAIN_GRACE } else { LEFTOVER_GRACE };
+        // A shell dies without passing the signal on to the program that does the work.
+        if was_killed && !std::mem::replace(&mut has_signalled_all, true) {
+            let _ = kill(everybody, Signal::SIGTERM);
+        }
+        let grace = if was_killed { DRAIN_GRACE } else { LEFTOVER_GRACE };
         if now() >= *next_step_at.get_or_insert(now() + grace) {
-            let verb = if is_stopping { "killing" } else { "stopping" };
+            let verb = if has_signalled_all { "killing" } else { "stopping" };
             let _ =
                 writeln!(io::stderr(), "tierce-run: {verb} processes that the command has left");
-            if std::mem::replace(&mut is_stopping, true) {
+            if std::mem::replace(&mut has_signalled_all, true) {
                 return Ok(code);
             }
             let _ = kill(everybody, Signal::SIGTERM);

@@ -15,6 +15,7 @@
 //! | `client` | the requests to the site's agents |
 //! | `child` | starts a keeper, and proves that a run has ended |
 //! | `keeper` | the keeper and the reaper |
+//! | `tether` | ends a container with its keeper |
 //! | `log` | messages that never block the lease |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
@@ -25,6 +26,7 @@ mod error;
 mod keeper;
 mod log;
 mod supervisor;
+mod tether;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -31,14 +31,14 @@ const FORWARDED_SIGNALS: [Signal; 7] = [
 ];
 const WAITING_PACE: Pace = Pace {
     wait: Duration::from_secs(2),
-    patience: Duration::from_secs(1),
+    response_timeout: Duration::from_secs(1),
     retry: Duration::from_millis(200),
 };
 /// With `--if-held`, how long no agent may answer. It outlasts a restart of the agent.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// With `--if-held`, how long the site may take to become ready. It outlasts the longest profile.
 const NOT_READY_TIMEOUT: Duration = Duration::from_secs(90);
-const MIN_RENEWAL_PATIENCE: Duration = Duration::from_millis(100);
+const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the exit waits for the agent to take the seat back.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -187,7 +187,7 @@ impl Supervisor<'_> {
                 Err(CallError::NoAnswer(reason)) => {
                     // A standby node refuses at once, while the acting one holds the request back.
                     let is_outage = !self.client.is_connected()
-                        && now().since(last_answer_at) > pace.wait + pace.patience;
+                        && now().since(last_answer_at) > pace.wait + pace.response_timeout;
                     if is_outage && !if_held && !std::mem::replace(&mut has_reported_outage, true) {
                         let site = &self.site;
                         self.log.write(format!("waiting: no agent of {site} answers ({reason})"));
@@ -227,8 +227,8 @@ impl Supervisor<'_> {
         self.client.begin_renewals(term);
         let pace = Pace {
             wait: (renew_interval * 3 / 2).min(MAX_WAIT),
-            patience: renew_interval.max(MIN_RENEWAL_PATIENCE),
-            retry: (renew_interval / 5).clamp(Duration::from_millis(10), MIN_RENEWAL_PATIENCE),
+            response_timeout: renew_interval.max(MIN_RESPONSE_TIMEOUT),
+            retry: (renew_interval / 5).clamp(Duration::from_millis(10), MIN_RESPONSE_TIMEOUT),
         };
         let (mut is_stopping, mut last_failure) = (false, None);
         let code = loop {

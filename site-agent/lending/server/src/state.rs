@@ -83,7 +83,7 @@ impl SiteState {
         }
     }
 
-    fn explain_refusal(&self, ticket: &str, refusal: SeatRefusal) -> ApiError {
+    fn explain_refusal(&self, now: HolderTime, ticket: &str, refusal: SeatRefusal) -> ApiError {
         let site = &self.name;
         let phase = self.run(ticket).map(|run| run.phase).unwrap_or_default();
         let (code, message) = match (refusal, phase) {
@@ -94,9 +94,16 @@ impl SiteState {
             (SeatRefusal::Lost, _) => {
                 (ErrorCode::SeatLost, "the seat has expired, or was returned".to_owned())
             }
-            (_, RunPhase::Stopped | RunPhase::Stopping | RunPhase::StopFailed) => {
-                (ErrorCode::NotHeld, format!("{site} does not run {ticket}"))
+            // In these three cases, a job may run at no site at all.
+            (_, RunPhase::StopFailed) => (
+                ErrorCode::NotReady,
+                format!("{site} cannot stop {ticket}; see {}", Tierce::Status),
+            ),
+            _ if now >= self.lease_deadline => {
+                (ErrorCode::NotReady, format!("{site} has no lease; see {}", Tierce::Status))
             }
+            (_, RunPhase::Stopping) => (ErrorCode::NoSeat, format!("{site} is stopping {ticket}")),
+            (_, RunPhase::Stopped) => (ErrorCode::NotHeld, format!("{site} does not run {ticket}")),
             _ if self.ledger.tickets.get(ticket).is_some_and(|entry| !entry.is_lent) => {
                 let next = Tierce::TicketsSet(&ticket);
                 (ErrorCode::NotReady, format!("the ledger lacks `lend`; at {site}: {next}"))
@@ -260,7 +267,7 @@ impl State {
                 result.map(|grant| (grant, true))
             }
         };
-        result.map_err(|refusal| self.site.explain_refusal(ticket, refusal))
+        result.map_err(|refusal| self.site.explain_refusal(now, ticket, refusal))
     }
 
     pub(crate) fn return_seat(&mut self, now: HolderTime, ticket: &str, borrower: &BorrowerId) {
@@ -275,8 +282,8 @@ impl State {
 impl LentTicket {
     fn new(settings: LendSettings) -> Self {
         Self {
+            seats: SeatTable::new(settings.seats),
             settings,
-            seats: SeatTable::default(),
             waiters: HashMap::new(),
             pending_action: None,
             last_report: Default::default(),
@@ -300,9 +307,9 @@ impl LentTicket {
             has_stable_borrower: self.seats.run_times(now).any(|t| t >= self.settings.stable_after),
         };
         let (last, reported_at) = self.last_report;
-        let essence =
+        let clamp_counts =
             |u: SeatUsage| SeatUsage { running: u.running.min(1), waiting: u.waiting.min(1), ..u };
-        if essence(usage) != essence(last)
+        if clamp_counts(usage) != clamp_counts(last)
             || usage != last && now.since(reported_at) >= USAGE_REPORT_INTERVAL
         {
             self.last_report = (usage, now);

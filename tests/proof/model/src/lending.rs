@@ -135,7 +135,7 @@ impl LendingModel {
             Action::RestartAgent => {
                 spend(&mut state.budget.restarts)?;
                 state.inherited_until = now + AGENT_TICK * LEASE_TICKS;
-                state.seats = SeatTable::default();
+                state.seats = SeatTable::new(1);
                 if state.is_closing {
                     state.seats.close(now + AGENT_TICK * 2);
                 } else {

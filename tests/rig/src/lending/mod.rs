@@ -219,7 +219,9 @@ impl LendingRig {
         if workload == Workload::DaemonInContainer {
             let wrapper = std::mem::replace(&mut command, Command::new("unshare"));
             command.args(["--pid", "--fork", "--mount-proc"]).arg(wrapper.get_program());
-            command.args(wrapper.get_args()).arg("--group-only");
+            // A capability keeps the wrapper from making a user namespace.
+            command.args(["--inh-caps=+net_bind_service", "--ambient-caps=+net_bind_service"]);
+            command.args(wrapper.get_args());
         }
         command.env("OCF_RESKEY_log", witness.log_path()).arg("--");
         match workload {

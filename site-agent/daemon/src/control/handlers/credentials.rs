@@ -4,11 +4,11 @@ use tierce_api::credential::Credential;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::ids::{CredentialName, TicketName};
-use tierce_ticket::report::{TicketUpdate, TokenDigest};
+use tierce_ticket::report::{CredentialRecord, TicketUpdate};
 
 use super::{HandlerResult, RequestContext, ticket_not_found_error};
 use crate::control::response::{RequestError, error_view, exit_code};
-use crate::lending::api_identity;
+use crate::lending::{api_addresses_checksum, api_identity};
 use crate::snapshot::EligibilityScope;
 
 fn refusal(code: u8, message: String, ticket: &TicketName, next: Remedy) -> RequestError {
@@ -43,8 +43,11 @@ impl RequestContext<'_> {
             let message = format!("cannot create a secret: {error}");
             refusal(exit_code::ERROR, message, &ticket, remedy!("try again"))
         })?;
-        let digest = identity.token_digest(ticket.as_str(), &token);
-        let command = self.credential_command(&ticket, &name, Some(digest));
+        let record = CredentialRecord {
+            token: identity.token_digest(ticket.as_str(), &token),
+            addresses_checksum: api_addresses_checksum(&config),
+        };
+        let command = self.credential_command(&ticket, &name, Some(record));
         self.submit_command(command, Some(ticket.as_str())).await?;
         // The caller may use the credential at once.
         self.shared.publish_ledger_to_lender().await;
@@ -78,9 +81,9 @@ impl RequestContext<'_> {
         &self,
         ticket: &TicketName,
         name: &CredentialName,
-        digest: Option<TokenDigest>,
+        record: Option<CredentialRecord>,
     ) -> Command {
-        let update = TicketUpdate::Credential(name.clone(), digest);
+        let update = TicketUpdate::Credential(name.clone(), record);
         Command::from_ticket_update(ticket, &self.shared.member_name, update)
     }
 

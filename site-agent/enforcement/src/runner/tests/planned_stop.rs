@@ -162,11 +162,33 @@ fn only_a_planned_stop_waits_for_borrowers() {
     renew_for_a_minute(&mut node);
     assert_eq!(node.take_effect_log(), "shut, stop b");
     node.advance_ms(4_000);
-    assert_eq!(node.take_effect_log(), "stop a");
+    assert_eq!(node.take_effect_log(), "stop a, withdraw, disarm 7");
     assert_eq!(node.machine.phase(), RunPhase::Stopping);
     node.finish_action(1);
     node.drain_effects();
     assert_eq!(node.machine.phase(), RunPhase::Stopped);
+}
+
+#[test]
+fn service_runs_until_its_planned_stop_can_be_confirmed_or_the_lease_ends() {
+    let deferring_node = || {
+        let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+        node.request_run(7);
+        node.send_input(Input::InheritedBorrowers(true));
+        node.request_planned_stop(7);
+        renew_for_a_minute(&mut node);
+        assert_eq!(node.machine.phase(), RunPhase::Running);
+        node
+    };
+    let [mut confirmed, mut expired, mut cancelled] = [(); 3].map(|()| deferring_node());
+    confirmed.send_input(Input::InheritedBorrowers(false));
+    expired.advance_ms(4_000);
+    cancelled.request_run(7);
+    cancelled.send_input(Input::InheritedBorrowers(false));
+    assert_eq!(
+        [confirmed, expired, cancelled].map(|node| node.machine.phase()),
+        [RunPhase::Stopped, RunPhase::Stopped, RunPhase::Running]
+    );
 }
 
 #[test]

@@ -93,7 +93,8 @@ impl FaultRun {
     fn start(pair: DiskPair, seed: u64) -> Self {
         pair.start_agents_and_grant();
         let primary = pair.wait_until_healthy();
-        assert!(!pair.console_lines().iter().any(|(.., line)| line.contains("probe failed")));
+        let lacks_peer = |(.., line): &(_, _, String)| line.contains("no other site has a copy");
+        assert!(!pair.console_lines().iter().any(lacks_peer), "the first probe must know the peer");
         Self { pair, random: Random::new(seed), primary, missed_limits: Vec::new() }
     }
 

@@ -47,19 +47,22 @@ pub fn send_pill(
     for (index, path) in paths.iter().enumerate() {
         let (mut disk, sender) = (Disk::new(path), Arc::downgrade(&sender));
         std::thread::spawn(move || {
+            let mut write_fault = None;
             while let Some(sectors) =
                 sender.upgrade().map(|sender| lock_sender(&sender).sectors_to_read(index))
             {
                 let read_started_at = started_at.elapsed();
                 let image = disk.read_image(sectors);
                 let Some(sender) = sender.upgrade() else { return };
-                let pill = lock_sender(&sender).handle_read(
-                    index,
-                    read_started_at,
-                    started_at.elapsed(),
-                    image,
-                );
-                if let Some(Err(fault)) = pill.map(|pill| disk.write_sector(&pill)) {
+                let mut state = lock_sender(&sender);
+                let pill = state.handle_read(index, read_started_at, started_at.elapsed(), image);
+                // The read has cleared the fault, and the timeout can come during the next write.
+                if let Some(fault) = write_fault.filter(|_| pill.is_some()) {
+                    state.record_write_fault(index, fault);
+                }
+                drop(state);
+                write_fault = pill.and_then(|pill| disk.write_sector(&pill).err());
+                if let Some(fault) = write_fault {
                     lock_sender(&sender).record_write_fault(index, fault);
                 }
                 drop(sender);

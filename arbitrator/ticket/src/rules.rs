@@ -545,6 +545,26 @@ pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: MaxLoss, recent: bool) -> 
     is_lossless || within || is_active(Bug::LossUnchecked)
 }
 
+/// A primary goes on alone only once the ledger has dropped its peer.
+pub fn b1_may_write_alone(awaits_peer: bool) -> bool {
+    !awaits_peer || is_active(Bug::ThawsBeforeDrop)
+}
+
+/// A period alone begins at an offset that the peer lacks.
+pub fn b2_offset_when_alone(offset: u64) -> u64 {
+    if is_active(Bug::AloneAtSameOffset) { offset } else { offset.saturating_add(1) }
+}
+
+/// A disk that is detached or out of date must meet its peer again.
+pub fn b3_keeps_confirmation(is_up_to_date: bool) -> bool {
+    is_up_to_date || is_active(Bug::ConfirmationSurvivesDetach)
+}
+
+/// Thawing a primary after its lease would acknowledge its waiting writes.
+pub fn b4_may_thaw(has_lease: bool) -> bool {
+    has_lease || is_active(Bug::ThawsWithoutLease)
+}
+
 /// A disk is promoted only if it has met its peer since it was attached. The last primary need not
 /// have, if the ledger had dropped its peer.
 pub(crate) fn b3_may_promote_disk(freshness: Freshness, was_primary_alone: bool) -> bool {

@@ -35,6 +35,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::rules::{
+    b1_may_write_alone, b2_offset_when_alone, b3_keeps_confirmation, b4_may_thaw,
+};
 pub use amount::{LogAmount, MaxLoss, ParseAmountError, Unit};
 pub use loss::{Certainty, Lineage, Loss, PromotionBlocker};
 pub use maintenance::Maintenance;

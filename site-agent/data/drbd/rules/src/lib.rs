@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use tierce_ticket::data::{
     CopyRole, Freshness, StandbyName, StoreHealth, StoreObservation, WarningKind,
 };
+use tierce_ticket::data::{b1_may_write_alone, b3_keeps_confirmation, b4_may_thaw};
 use tierce_ticket::ids::CopyName;
-use tierce_ticket::mutants::{Bug, is_active};
 
 pub use crate::settings::{Settings, Volume};
 pub use crate::stamp::{ForeignDataError, PendingStamp, STAMP_BYTES, Stamp};
@@ -37,7 +37,7 @@ impl Confirmation {
     /// `stamp` is `None` if the disk cannot be read.
     #[must_use]
     pub fn update(self, state: &ResourceState, stamp: Option<&Stamp>) -> Self {
-        if state.disk != DiskState::UpToDate && !is_active(Bug::ConfirmationSurvivesDetach) {
+        if !b3_keeps_confirmation(state.disk == DiskState::UpToDate) {
             return Self::Missing;
         }
         match (self, stamp) {
@@ -152,8 +152,8 @@ pub fn decide_fencing(
     authority: Authority,
     awaits_peer: bool,
 ) -> FenceDecision {
-    let is_allowed = (authority == Authority::LeaseHeld || is_active(Bug::ThawsWithoutLease))
-        && (!awaits_peer || is_active(Bug::ThawsBeforeDrop));
+    let is_allowed =
+        b4_may_thaw(authority == Authority::LeaseHeld) && b1_may_write_alone(awaits_peer);
     match (is_allowed, state.is_primary) {
         _ if authority == Authority::NotPromoted
             || state.connection == ConnectionState::Connected =>

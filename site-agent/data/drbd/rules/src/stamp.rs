@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tierce_ticket::data::Position;
-use tierce_ticket::mutants::{Bug, is_active};
+use tierce_ticket::data::b2_offset_when_alone;
 
 use crate::ResourceState;
 
@@ -73,10 +73,8 @@ impl Stamp {
     /// The stamp for a period in which only one disk gets the writes.
     #[must_use]
     pub fn alone(self) -> Self {
-        if is_active(Bug::AloneAtSameOffset) {
-            return Self { is_alone: true, ..self };
-        }
-        self.promoted(self.position.timeline)
+        let offset = b2_offset_when_alone(self.position.offset);
+        Self { position: Position { offset, ..self.position }, is_alone: true, ..self }
     }
 
     /// The stamp that a primary in `state` writes at the Unix time `now`. DRBD calls no handler

@@ -1,0 +1,23 @@
+name: Advisories
+
+# An advisory can appear without a commit.
+on:
+  schedule:
+    - cron: "17 5 * * 1"
+  pull_request:
+    paths: [Cargo.lock, deploy/deny.toml]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-deny
+      - run: cargo deny fetch db
+      - run: tests/run deny

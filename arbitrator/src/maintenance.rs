@@ -270,8 +270,9 @@ fn start_due_crl_fetches(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphor
 }
 
 /// Restarts a tenant whose member or disk has failed. Its voter recovers from the store, so the
-/// rules for a restarted voter apply (R2, R4 and R5c in `docs/protocol.md`). The caller must have
-/// checked for free space, because on a full disk the voter would fail again at its next write.
+/// rules for a restarted voter apply (R2, R4 and R5c in `docs/explanation/protocol.md`). The caller
+/// must have checked for free space, because on a full disk the voter would fail again at its next
+/// write.
 async fn restart_tenant_if_due(tenants: &Arc<TenantSupervisor>, name: &str) {
     let due =
         tenants.with_tenant_state(name, |e| e.restart_at.is_some_and(|at| at <= Instant::now()));

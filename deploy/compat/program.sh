@@ -1,3 +1,3 @@
 #!/bin/sh
-# Takes the place of Pacemaker's programs. See /usr/share/doc/tierce/pcs-crmsh.md.
+# Takes the place of Pacemaker's programs. See /usr/share/doc/tierce/how-to/pcs-crmsh.md.
 exec /usr/bin/tierce pacemaker-compat "${0##*/}" "$@"

@@ -1,7 +1,7 @@
 # What a person should hear of. severity "page": now, at night too; "ticket": in the morning.
 #
 # Each alert says what it is (summary), what follows from it (effect), and what to run next (next).
-# "job" is as in docs/metrics.md: tierce. Tested by deploy/prometheus/tests.yml.
+# "job" is as in docs/reference/metrics.md: tierce. Tested by deploy/prometheus/tests.yml.
 groups:
   - name: tierce
     rules:
@@ -25,7 +25,7 @@ groups:
           effect: "It decides nothing, and what it holds stops with the lease."
           next: "tierce sites"
 
-      # The next three follow the findings of tierce status: docs/status.md.
+      # The next three follow the findings of tierce status: docs/how-to/status.md.
       - alert: TierceServiceDown
         expr: |
           max by (tenant, ticket)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the arbitrator's image under podman, as docs/container.md does. It joins two real sites. Then
-# one site ends and the container is replaced, so a grant needs the vote from the volume.
-# Needs root.
+# Runs the arbitrator's image under podman, as docs/how-to/container.md does. It joins two real
+# sites. Then one site ends and the container is replaced, so a grant needs the vote from the
+# volume. Needs root.
 #
 #   tests/deploy/image.sh IMAGE.oci.tar FOLDER_WITH_PROGRAMS
 set -euo pipefail

@@ -15,7 +15,7 @@ import urllib.request
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-PAGE = (HERE.parents[1] / "docs/kubernetes.md").read_text()
+PAGE = (HERE.parents[1] / "docs/how-to/kubernetes.md").read_text()
 WORK = Path("/run/lab")
 SUBNETS = {"paris": 1, "london": 2, "third": 3, "control-plane": 4, "node": 5, "pods": 6}
 SITES = ("paris", "london")

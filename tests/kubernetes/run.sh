@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests docs/kubernetes.md against a real Kubernetes. Needs root, micromamba and tests/packages.txt.
+# Tests docs/how-to/kubernetes.md against a real Kubernetes. Needs root, micromamba and
+# tests/packages.txt.
 #
 #   tests/kubernetes/run.sh PROGRAMS STATIC_TIERCE_RUN PEERS LOGS
 #

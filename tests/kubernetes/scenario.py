@@ -1,4 +1,4 @@
-"""Applies the files and commands of docs/kubernetes.md, and checks what the page says.
+"""Applies the files and commands of docs/how-to/kubernetes.md, and checks what the page says.
 
 Start it with run.sh. Paris runs the page's Deployment, and london runs `tierce-run` on its machine.
 """

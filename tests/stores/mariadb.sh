@@ -1,5 +1,5 @@
 #!/bin/bash
-# MariaDB for the rig, set up as docs/mariadb.md says. postgresql.sh has the contract.
+# MariaDB for the rig, set up as docs/how-to/mariadb.md says. postgresql.sh has the contract.
 set -eu
 PATH=$PATH:/usr/sbin
 cd /

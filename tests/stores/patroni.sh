@@ -1,6 +1,7 @@
 #!/bin/bash
-# Patroni and etcd for the rig, set up as docs/patroni.md says. postgresql.sh has the contract, but
-# here Patroni copies the database to rome before the agent has the ticket. Further actions:
+# Patroni and etcd for the rig, set up as docs/how-to/patroni.md says. postgresql.sh has the
+# contract, but here Patroni copies the database to rome before the agent has the ticket. Further
+# actions:
 #   database DIR   makes a new database
 #   member TAGS    runs a second member of the site's cluster
 # At a site of many nodes, ETCD is the address of the node that runs the site's etcd and no Patroni.

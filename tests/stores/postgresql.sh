@@ -1,5 +1,6 @@
 #!/bin/bash
-# PostgreSQL for the rig, set up as docs/postgresql.md says. tests/rig/src/data_store.rs calls it.
+# PostgreSQL for the rig, set up as docs/how-to/postgresql.md says. tests/rig/src/data_store.rs
+# calls it.
 #
 # Each script in this folder has these actions. All but `needs` run on a site's machine.
 #   needs    prints the absolute paths of the programs that it needs

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Valkey for the rig, set up as docs/valkey.md says. postgresql.sh has the contract.
+# Valkey for the rig, set up as docs/how-to/valkey.md says. postgresql.sh has the contract.
 #
 # Under the name redis.sh, it uses Debian's Redis with snapshots only. Valkey has the AOF, too.
 # A further action `serve [OPTIONS]` starts the server as a systemd unit would.

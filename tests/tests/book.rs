@@ -60,7 +60,9 @@ fn count_tutorial_commands_and_config_lines(page: &str) -> (usize, usize) {
 
 #[test]
 fn tutorials_stay_within_command_and_config_line_limits() {
-    for (page, limits) in [("tutorial.md", (8, 20)), ("tutorial-nodes.md", (15, 40))] {
+    for (page, limits) in
+        [("tutorials/first-failover.md", (8, 20)), ("tutorials/nodes.md", (15, 40))]
+    {
         let (commands, lines) = count_tutorial_commands_and_config_lines(page);
         let fits = (1..=limits.0).contains(&commands) && (1..=limits.1).contains(&lines);
         assert!(fits, "{page}: {commands} commands and {lines} lines; the limits are {limits:?}");
@@ -208,10 +210,11 @@ fn config_reference_is_up_to_date() {
         "Config",
         "",
     );
-    let path = docs_dir().join("files.md");
+    let path = docs_dir().join("reference/files.md");
     if std::env::var_os("TIERCE_WRITE").is_some() {
-        return std::fs::write(&path, page).expect("docs/files.md");
+        return std::fs::write(&path, page).expect("docs/reference/files.md");
     }
-    let hint = "docs/files.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce-tests";
+    let hint =
+        "docs/reference/files.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce-tests";
     assert!(read_file(&path) == page, "{hint}");
 }

@@ -47,15 +47,16 @@ fn workspace_crates() -> BTreeMap<String, WorkspaceCrate> {
 
 #[test]
 fn the_table_of_crates_matches_the_manifests() {
-    let page = std::fs::read_to_string(repo_root().join("docs/crates.md")).expect("readable");
+    let page =
+        std::fs::read_to_string(repo_root().join("docs/reference/crates.md")).expect("readable");
     let mut rows: BTreeSet<_> = page.lines().filter(|row| row.starts_with("| tierce")).collect();
     for (name, WorkspaceCrate { dir, kind, dependencies }) in workspace_crates() {
         let uses: Vec<_> = dependencies.iter().map(|d| d.trim_start_matches("tierce-")).collect();
         let uses = if uses.is_empty() { "-".to_owned() } else { uses.join(", ") };
         let row = format!("| {name} | {} | {kind} | {uses} |", dir.display());
-        assert!(rows.remove(row.as_str()), "docs/crates.md lacks this row:\n{row}");
+        assert!(rows.remove(row.as_str()), "docs/reference/crates.md lacks this row:\n{row}");
     }
-    assert!(rows.is_empty(), "docs/crates.md has rows without a crate: {rows:?}");
+    assert!(rows.is_empty(), "docs/reference/crates.md has rows without a crate: {rows:?}");
 }
 
 #[test]
@@ -162,8 +163,8 @@ fn core_crates_do_no_io_and_read_no_clock() {
 
 #[test]
 fn every_rule_and_inequality_is_documented_and_cited_in_code() {
-    let protocol =
-        std::fs::read_to_string(repo_root().join("docs/protocol.md")).expect("docs/protocol.md");
+    let protocol = std::fs::read_to_string(repo_root().join("docs/explanation/protocol.md"))
+        .expect("docs/explanation/protocol.md");
     let mut code = String::new();
     for file in rust_files(&repo_root().join("arbitrator"))
         .into_iter()
@@ -175,7 +176,10 @@ fn every_rule_and_inequality_is_documented_and_cited_in_code() {
     let rules = rules.chain(["R5a", "R5b", "R5c", "R5d"].map(str::to_owned));
     let names = rules.chain((1..=5).map(|n| format!("I{n}")));
     for name in names {
-        assert!(contains_whole_word(&protocol, &name), "docs/protocol.md says nothing of {name}");
+        assert!(
+            contains_whole_word(&protocol, &name),
+            "docs/explanation/protocol.md says nothing of {name}"
+        );
         assert!(contains_whole_word(&code, &name), "no code cites {name}");
     }
 }
@@ -185,9 +189,9 @@ fn documents_name_only_files_that_exist() {
     for doc in [
         "README.md",
         "docs/architecture.md",
-        "docs/protocol.md",
-        "docs/safety.md",
-        "docs/specification.md",
+        "docs/explanation/protocol.md",
+        "docs/explanation/safety.md",
+        "docs/reference/specification.md",
         "docs/style.md",
     ] {
         let text =

@@ -1,5 +1,5 @@
-//! Checks that code and documentation avoid retired words (docs/glossary.md has the current ones),
-//! fit into 100 columns, and name only files and headings that exist.
+//! Checks that code and documentation avoid retired words (docs/reference/glossary.md has the
+//! current ones), fit into 100 columns, and name only files and headings that exist.
 
 use std::path::Path;
 use std::process::Command;
@@ -87,7 +87,7 @@ fn no_retired_word_is_in_code_or_pages() {
 /// Tables, code blocks in Markdown, and generated pages are exempt.
 #[test]
 fn code_and_pages_fit_into_100_columns() {
-    let generated = ["docs/files.md", "docs/metrics.md"];
+    let generated = ["docs/reference/files.md", "docs/reference/metrics.md"];
     let mut found = Vec::new();
     for (name, text) in
         read_tracked_sources().iter().filter(|(name, _)| !generated.contains(&name.as_str()))

@@ -1,4 +1,4 @@
-//! Checks docs/latches.md against the code (principle 4 of docs/style.md).
+//! Checks docs/reference/latches.md against the code (principle 4 of docs/style.md).
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use regex_lite::Regex;
 
 use crate::language::read_tracked_sources;
 
-const PAGE: &str = include_str!("../../docs/latches.md");
+const PAGE: &str = include_str!("../../docs/reference/latches.md");
 
 /// The enums that say why something is blocked or faulty, each with the directory that defines it.
 const STATE_ENUMS: &[(&str, &str)] = &[
@@ -46,7 +46,10 @@ fn page_classifies_each_state_of_the_code() {
     }
     let on_page = capture_all(r"`(\w+::\w+)`", PAGE).into_iter().map(str::to_owned).collect();
     let mismatches: Vec<_> = in_code.symmetric_difference(&on_page).collect();
-    assert!(mismatches.is_empty(), "only in the code, or only in docs/latches.md: {mismatches:?}");
+    assert!(
+        mismatches.is_empty(),
+        "only in the code, or only in docs/reference/latches.md: {mismatches:?}"
+    );
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub struct CopyFacts {
     /// The subset of `copies` whose sites have a session.
     pub live_copies: Vec<CopyName>,
     pub is_moving: bool,
-    /// The cluster's promise time (T in docs/protocol.md).
+    /// The cluster's promise time (T in docs/explanation/protocol.md).
     pub lease: Duration,
     /// Changes when a copy's task must react at once, for example to a new holder or primary.
     pub state_hash: u64,

@@ -1,4 +1,4 @@
-//! The file with which a program borrows a ticket (L8 in docs/protocol.md).
+//! The file with which a program borrows a ticket (L8 in docs/explanation/protocol.md).
 
 use std::fmt;
 

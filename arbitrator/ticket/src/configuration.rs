@@ -50,7 +50,7 @@ pub struct Configuration {
     pub learners: BTreeMap<MemberId, MemberInfo>,
     /// Only grows, so that an id is never reused.
     pub next_member_id: MemberId,
-    /// Satisfies the timing inequalities I1 to I5 of docs/protocol.md.
+    /// Satisfies the timing inequalities I1 to I5 of docs/explanation/protocol.md.
     pub timing: Timing,
     /// The first 16 bytes of a SHA-256 over the settings that must be equal in all configuration
     /// files.

@@ -4,8 +4,8 @@
 //! The crate consists of state machines without I/O, clocks, threads, randomness or logging. They
 //! take inputs with a local time and return effects. The same code runs in the daemons, the model
 //! checker and the simulator. Comments cite the rules R1 to R21 and D1 to D9, and the inequalities
-//! I1 to I5, from docs/protocol.md. `rules.rs` has a function for each decision that a rule makes,
-//! together with the mutants that break it.
+//! I1 to I5, from docs/explanation/protocol.md. `rules.rs` has a function for each decision that a
+//! rule makes, together with the mutants that break it.
 //!
 //! Start with [`member`]. It is one member of one cluster, and combines these parts:
 //!

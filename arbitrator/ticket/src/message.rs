@@ -167,7 +167,7 @@ pub enum RenewVerdict {
     /// The voter will not fence the session for `promise`, counted from receipt of the renewal
     /// (R1).
     Promised {
-        /// The promise time, called T in docs/protocol.md.
+        /// The promise time, called T in docs/explanation/protocol.md.
         #[serde(deserialize_with = "crate::bounded::duration")]
         promise: Duration,
         /// Newest configuration in the voter's log.

@@ -1,6 +1,6 @@
-//! Mutants: bugs that a test can switch on. Each breaks one rule or inequality of docs/protocol.md
-//! in the function of `rules.rs` that keeps it. The model checker or the simulator must find each
-//! one (`tests/proof/mutants`, docs/safety.md).
+//! Mutants: bugs that a test can switch on. Each breaks one rule or inequality of
+//! docs/explanation/protocol.md in the function of `rules.rs` that keeps it. The model checker or
+//! the simulator must find each one (`tests/proof/mutants`, docs/explanation/safety.md).
 //!
 //! Without the feature `mutants`, [`is_active`] is false at compile time, so no installed program
 //! contains a mutant. The switch is global, because each mutant is tested in its own process.
@@ -27,7 +27,7 @@ macro_rules! bugs {
             pub fn rule(self) -> &'static str {
                 match self { $(Bug::$name => $rule,)+ }
             }
-            /// The variant's doc comment, for the table in docs/safety.md.
+            /// The variant's doc comment, for the table in docs/explanation/safety.md.
             pub fn description(self) -> &'static str {
                 match self { $(Bug::$name => concat!($($doc),+).trim_ascii(),)+ }
             }

@@ -237,7 +237,7 @@ impl SiteSilenceMonitor {
 
 /// Returns the time left on a voter's promise when a site without renewals starts to stop its
 /// services. The site starts one stop budget and one watchdog timeout before its usable lease ends.
-/// In docs/protocol.md, the result is T − (H − W − B).
+/// In docs/explanation/protocol.md, the result is T − (H − W − B).
 fn remaining_promise_at_stop(timing: &Timing) -> Duration {
     let until_watchdog = timing.usable_lease().saturating_sub(timing.watchdog_with_drift());
     timing.promise.saturating_sub(until_watchdog.saturating_sub(timing.stop_budget))

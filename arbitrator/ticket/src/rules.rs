@@ -1,4 +1,5 @@
-//! The rules of docs/protocol.md, with one function for each decision that depends on a rule.
+//! The rules of docs/explanation/protocol.md, with one function for each decision that depends on a
+//! rule.
 //!
 //! A function's name begins with the rule that it keeps. The mutants that break that rule are
 //! switched on here and nowhere else in the core. So a search for `R3` or `r3_` finds the text, the
@@ -497,7 +498,7 @@ pub(crate) fn s4_distrusts_clock<'a>(
 }
 
 /// Returns the part of a promise that the holder may rely on: the promise time, less the drift of
-/// both clocks and the slack. In docs/protocol.md, this is H = T (1−ρ)/(1+ρ) − g.
+/// both clocks and the slack. In docs/explanation/protocol.md, this is H = T (1−ρ)/(1+ρ) − g.
 pub(crate) fn i1_usable_lease(promise: Duration, timing: &Timing) -> Duration {
     let scaled = if is_active(Bug::HolderTimeUnscaled) {
         promise

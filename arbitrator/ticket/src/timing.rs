@@ -1,9 +1,9 @@
 //! Lease times and the inequalities that make them safe (I1 to I5).
 //!
-//! The names are those of docs/protocol.md: T is the promise time, H the part of it that the holder
-//! uses, W the watchdog time, B the stop budget and P the renewal period. ρ bounds the rate error
-//! of any clock, and g covers granularity and slack. A configuration that breaks an inequality is
-//! refused, and the error shows the numbers.
+//! The names are those of docs/explanation/protocol.md: T is the promise time, H the part of it
+//! that the holder uses, W the watchdog time, B the stop budget and P the renewal period. ρ bounds
+//! the rate error of any clock, and g covers granularity and slack. A configuration that breaks an
+//! inequality is refused, and the error shows the numbers.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{limits, rules};
 
 /// The lease times of a cluster, in whole microseconds. The letters on the fields are those of
-/// docs/protocol.md.
+/// docs/explanation/protocol.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timing {
     /// T: the duration of a promise, counted on the voter's clock from receipt of the renewal.
@@ -54,8 +54,8 @@ pub struct Timing {
      {right_value}; {hint}"
 )]
 pub struct TimingViolation {
-    /// The inequality's number in docs/protocol.md, such as "I2", or "bound" if a single value is
-    /// out of range.
+    /// The inequality's number in docs/explanation/protocol.md, such as "I2", or "bound" if a
+    /// single value is out of range.
     pub rule: String,
     pub purpose: String,
     pub left_formula: String,
@@ -165,7 +165,7 @@ impl Timing {
     }
 
     /// Returns how long after *sending* a renewal the holder may rely on the voter's promise (H in
-    /// docs/protocol.md).
+    /// docs/explanation/protocol.md).
     pub fn usable_lease(&self) -> Duration {
         self.usable_lease_for_promise(self.promise)
     }
@@ -234,7 +234,7 @@ impl Timing {
     }
 
     /// Checks the bounds of single values, and the inequalities I1, I2, I3 and I5 of
-    /// docs/protocol.md.
+    /// docs/explanation/protocol.md.
     ///
     /// # Errors
     ///

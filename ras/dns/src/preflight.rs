@@ -238,7 +238,7 @@ async fn check_hosted_zone(
             Severity::Error,
             format!("{} accepted a stale update", zone.endpoint),
             "a site that was cut off could write its old address back",
-            "use Route 53 itself, or delegate the zone: docs/delegation.md",
+            "use Route 53 itself, or delegate the zone: docs/how-to/delegation.md",
         ),
         Ok(CompareAndSwapOutcome::ResponseLost) => failed("write", ExchangeError::ResponseLost),
         Err(error) => failed("write", ExchangeError::Failed(error)),

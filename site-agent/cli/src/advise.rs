@@ -90,7 +90,9 @@ enum ProfileMismatch {
     TooSlow { subject: &'static str, actual: Duration, limit: Duration },
     #[error("a site of many nodes needs more time to replace its acting node (I6)")]
     TooShortForNodes,
-    #[error("the times fit, but only you can confirm the preconditions in docs/dedicated.md")]
+    #[error(
+        "the times fit, but only you can confirm the preconditions in docs/how-to/dedicated.md"
+    )]
     UnconfirmedPreconditions,
 }
 

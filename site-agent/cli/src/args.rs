@@ -253,7 +253,9 @@ mod tests {
     #[test]
     fn documented_command_lines_parse() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|e| e.unwrap().path());
+        let folders = ["", "tutorials", "how-to", "reference", "explanation"].into_iter();
+        let docs = folders.flat_map(|name| root.join("docs").join(name).read_dir().unwrap());
+        let docs = docs.map(|entry| entry.unwrap().path());
         let pages =
             docs.chain([root.join("README.md")]).filter(|p| p.extension() == Some("md".as_ref()));
         let mut parsed_count = 0;

@@ -172,7 +172,7 @@ fn record_agent_exchange(
     runtime.block_on(target.record(&dirs, args.switch, &args.hide, on_progress)).map_err(
         |failure| {
             let next = match failure.kind {
-                FailureKind::Unsupported => remedy!("see docs/fence-record.md"),
+                FailureKind::Unsupported => remedy!("see docs/how-to/fence-record.md"),
                 FailureKind::NoSuchPlug => remedy!("correct plug=PLUG"),
                 FailureKind::NoReading => remedy!("check the address, the user and the password"),
                 kind => remedy!("{}", kind.remedy()),

@@ -33,7 +33,7 @@
 //! | `drill` | rehearsals of a failover |
 //! | `dashboard`, `top`, `web` | one model of the cluster, drawn in a terminal or as a page |
 //! | `programs` | the daemons, `tierce-run` and `tierce-lab`, which are programs of their own |
-//! | `shell` | completions, manual pages and docs/commands.md |
+//! | `shell` | completions, manual pages and docs/reference/commands.md |
 //! | `confirm` | confirmation prompts before a change |
 //! | `limits` | timeouts and size limits |
 //!

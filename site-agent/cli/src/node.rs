@@ -57,7 +57,9 @@ pub(crate) fn require_node_socket(
         Ok(SiteKind::Standalone) => (
             "this site is a single machine",
             Tierce::Status.into(),
-            remedy!("its resources are in agent.toml; for a site of many nodes see docs/site.md"),
+            remedy!(
+                "its resources are in agent.toml; for a site of many nodes see docs/how-to/site.md"
+            ),
         ),
         _ => return Ok(socket),
     };

@@ -50,7 +50,7 @@ pub(crate) fn check_overlap_protection(config: &Config) -> Vec<Diagnostic> {
             message: format!("no cgroup contains the resources here: {error}"),
             location: "[[ticket]]".to_owned(),
             line: None,
-            hint: "see docs/containment.md".to_owned(),
+            hint: "see docs/how-to/containment.md".to_owned(),
         });
     }
     diagnostics
@@ -81,7 +81,7 @@ pub(crate) fn fail_on_protection_error(diagnostics: &[Diagnostic]) -> Result<(),
         codes::INVALID_FILE,
         error.message.clone(),
         "with this file, the site takes no grant of that ticket",
-        remedy!("docs/containment.md"),
+        remedy!("docs/how-to/containment.md"),
         remedy!("{}", error.hint),
     ))
 }

@@ -92,7 +92,7 @@ pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
         Some(sbd) => sbd.disks.clone(),
         None => {
             let message = format!("{} has no [sbd]", path.display());
-            let hint = remedy!("name a disk with --disk, or add [sbd]: docs/sbd.md");
+            let hint = remedy!("name a disk with --disk, or add [sbd]: docs/how-to/sbd.md");
             return Err(Failure::new(
                 codes::NOT_FOUND,
                 message,

@@ -90,7 +90,8 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
-    const COMMANDS_DOC_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
+    const COMMANDS_DOC_PATH: &str =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/commands.md");
 
     const COMMANDS_DOC_PREFACE: &str = "\
 # Commands and exit codes
@@ -156,8 +157,7 @@ Two commands serve the installation: `tierce completion SHELL` and `tierce man`.
         if std::env::var_os("TIERCE_WRITE").is_some() {
             return std::fs::write(Path::new(COMMANDS_DOC_PATH), page).unwrap();
         }
-        let hint =
-            "docs/commands.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce --lib";
+        let hint = "commands.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce --lib";
         assert!(std::fs::read_to_string(COMMANDS_DOC_PATH).unwrap_or_default() == page, "{hint}");
     }
 }

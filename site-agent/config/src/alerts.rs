@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn alerts_doc_examples_parse() {
-        let blocks = include_str!("../../../docs/alerts.md").split("```toml\n").skip(1);
+        let blocks = include_str!("../../../docs/how-to/alerts.md").split("```toml\n").skip(1);
         let examples: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
         assert_eq!(
             Config::parse(&format!("{VALID_TOML}{examples}"), "x".as_ref()).unwrap().alerts.len(),

@@ -336,7 +336,7 @@ impl ConfigChecker {
                      lost; a person must run {}",
                     Tierce::TicketsGrantForce(&"TICKET", &"SITE")
                 ),
-                "read docs/two-sites.md, or add an arbitrator at a third place",
+                "read docs/how-to/two-sites.md, or add an arbitrator at a third place",
             ),
             2 => self.report_warning(
                 location,
@@ -404,8 +404,8 @@ impl ConfigChecker {
             self.report_error("timing", message, format!("{}{promise_hint}", violation.hint));
         }
         // The nodes of a site get a shorter lease than its agent, to allow for clock drift (rule
-        // R16 in docs/protocol.md). That shorter lease must still cover one missed renewal and a
-        // complete stop.
+        // R16 in docs/explanation/protocol.md). That shorter lease must still cover one missed
+        // renewal and a complete stop.
         let stop = timing.watchdog_with_drift() + timing.stop_budget;
         let needed = stop + timing.renew_interval * 2 + timing.rtt_max;
         if config.cluster.is_some()

@@ -1,4 +1,4 @@
-//! The data drivers that `tierce-driver` contains. docs/data-drivers.md has their contract.
+//! The data drivers that `tierce-driver` contains. docs/how-to/data-drivers.md has their contract.
 
 use std::fmt;
 

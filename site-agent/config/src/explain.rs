@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tierce_ticket::timing::{Timing, format_exact_duration};
 
-/// Formats the timing inequalities (I1 to I5 in docs/protocol.md), each marked `holds` or `FAILS`,
-/// followed by a summary.
+/// Formats the timing inequalities (I1 to I5 in docs/explanation/protocol.md), each marked `holds`
+/// or `FAILS`, followed by a summary.
 pub fn explain_timing(timing: &Timing) -> String {
     let usable_lease = timing.usable_lease();
     let watchdog = timing.watchdog_with_drift();

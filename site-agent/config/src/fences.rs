@@ -99,7 +99,8 @@ impl ConfigChecker {
             self.report_error(
                 "[sbd]",
                 message.to_string(),
-                "see docs/sbd.md; the timeout is `watchdog` in [timing], or `guard-margin-ms`",
+                "see docs/how-to/sbd.md; the timeout is `watchdog` in [timing], or \
+                 `guard-margin-ms`",
             );
         }
     }
@@ -157,7 +158,7 @@ impl ConfigChecker {
                     self.report_warning(
                         &location,
                         message,
-                        "set pcmk_off_timeout in its params: docs/clouds.md",
+                        "set pcmk_off_timeout in its params: docs/how-to/clouds.md",
                     );
                 }
             }

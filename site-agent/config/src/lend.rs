@@ -1,4 +1,5 @@
-//! The defaults of `lend`, and what it cannot be combined with (L5 in docs/protocol.md).
+//! The defaults of `lend`, and what it cannot be combined with (L5 in
+//! docs/explanation/protocol.md).
 
 use std::time::Duration;
 

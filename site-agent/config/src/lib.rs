@@ -471,7 +471,7 @@ pub(crate) mod tests {
 
     #[test]
     fn switchover_doc_examples_parse() {
-        let page = include_str!("../../../docs/switchover.md");
+        let page = include_str!("../../../docs/how-to/switchover.md");
         let blocks: Vec<&str> =
             page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
         assert!(blocks.len() >= 5);

@@ -1,4 +1,5 @@
-//! Inequality I6 of docs/protocol.md: the loss of one node must not end its site's lease.
+//! Inequality I6 of docs/explanation/protocol.md: the loss of one node must not end its site's
+//! lease.
 //!
 //! Nobody renews the lease from the death of the acting node until another node's agent has taken
 //! over. That gap must fit into the blip budget, which limits the ring's token timeout.

@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn examples_of_the_page_parse_and_survive_serialization() {
-        let blocks = include_str!("../../../docs/probes.md").split("```toml\n").skip(1);
+        let blocks = include_str!("../../../docs/how-to/probes.md").split("```toml\n").skip(1);
         for block in blocks.filter_map(|rest| rest.split("```").next()) {
             let config = parse_with(&block.replace("\"web\"", "\"shop\"")).unwrap();
             let copy: Config = toml::from_str(&toml::to_string(&config).unwrap()).unwrap();

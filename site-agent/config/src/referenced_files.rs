@@ -157,7 +157,8 @@ fn diagnose_ca_dir(dir: &Path, pki: &Path) -> Option<CaProblem> {
         let reason = format!("others may read {}", key.display());
         return Some(CaProblem { reason, hint: format!("chmod 600 {}", key.display()) });
     }
-    let restore = "restore the directory from a backup, or see docs/trust.md for a new authority";
+    let restore =
+        "restore the directory from a backup, or see docs/explanation/trust.md for a new authority";
     match Ca::open(dir).and_then(|ca| ca.ensure_trusted_by(pki)) {
         Err(PkiError::Io { path, source })
             if source.kind() == ErrorKind::NotFound && path.starts_with(dir) =>

@@ -1,5 +1,5 @@
 //! Validates a configuration with a root ticket, which the machine must hold before it mounts its
-//! root file system (docs/early-start.md).
+//! root file system (docs/how-to/early-start.md).
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -28,7 +28,7 @@ impl ConfigChecker {
             self.report_error(
                 location,
                 format!("these lease times leave {window} to end a service, but {obstacle}"),
-                format!("{alternative}choose a slower profile (docs/dedicated.md)"),
+                format!("{alternative}choose a slower profile (docs/how-to/dedicated.md)"),
             );
         };
         if config.cluster.is_some() || config.members.iter().any(|m| !m.nodes.is_empty()) {

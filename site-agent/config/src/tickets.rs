@@ -337,7 +337,7 @@ impl ConfigChecker {
                 &format!("{location}, key-file"),
                 format!("{path} cannot be used ({reason}): this site cannot update the name"),
                 match dns.route53 {
-                    Some(_) => "correct the file; docs/route53.md shows one",
+                    Some(_) => "correct the file; docs/how-to/route53.md shows one",
                     None => "correct the file, or make a new key with tsig-keygen NAME",
                 },
             ),

@@ -1,4 +1,4 @@
-//! The schema of `agent.toml`. The doc comments of the structs generate docs/files.md.
+//! The schema of `agent.toml`. The doc comments of the structs generate docs/reference/files.md.
 //!
 //! Durations are written with units ("300ms", "10s", "1h"). The settings that must be equal at all
 //! sites (tenant, timing, members, ticket names and policies) go into the digest; the rest are
@@ -55,13 +55,13 @@ pub struct Config {
     /// set.
     pub control: Option<PathBuf>,
     /// The Unix group whose members may read status and history without root. See
-    /// [audit.md](audit.md). Default: `tierce-status`, if it exists.
+    /// [audit.md](../how-to/audit.md). Default: `tierce-status`, if it exists.
     pub status_group: Option<String>,
     /// The loopback address on which the agent serves metrics and health checks. Default: none.
     #[serde(rename = "metrics")]
     pub metrics_address: Option<SocketAddr>,
     /// The TCP address of the HTTP API for load balancers and borrowers, such as "0.0.0.0:9935".
-    /// See [http-api.md](http-api.md). Default: none.
+    /// See [http-api.md](../how-to/http-api.md). Default: none.
     #[serde(rename = "api")]
     pub api_address: Option<SocketAddr>,
     /// The lease times: "dedicated", "metro-fast", "lan", "wan" or "cautious".
@@ -70,7 +70,7 @@ pub struct Config {
     /// Default: 30s.
     pub max_disk_stall: Option<Span>,
     /// The keys under a ticket in which this site may differ from the others without a warning,
-    /// such as `ticket.web.address`. See [differences.md](differences.md).
+    /// such as `ticket.web.address`. See [differences.md](../how-to/differences.md).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_differences: Vec<String>,
     /// Lease times that differ from the profile.
@@ -90,7 +90,7 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     #[serde(default)]
     pub guard: GuardConfig,
-    /// Lets the nodes of this site fence themselves with a watchdog: docs/sbd.md.
+    /// Lets the nodes of this site fence themselves with a watchdog: docs/how-to/sbd.md.
     pub sbd: Option<SbdConfig>,
     /// The directory of the OCF resource agents. Default: `/usr/lib/ocf`.
     pub ocf_root: Option<PathBuf>,
@@ -100,7 +100,7 @@ pub struct Config {
     pub recorder_dir: Option<PathBuf>,
 }
 
-/// A program that runs when something changes: docs/alerts.md.
+/// A program that runs when something changes: docs/how-to/alerts.md.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct AlertConfig {
@@ -248,7 +248,7 @@ pub struct TicketConfig {
     #[serde(rename = "one-move-per")]
     pub move_cooldown: Option<Span>,
     /// In mode "auto", how long this site may be unable to serve before it hands the ticket to a
-    /// fit site. See [probes.md](probes.md). Default: 12s.
+    /// fit site. See [probes.md](../how-to/probes.md). Default: 12s.
     pub handover_after: Option<Span>,
     /// Also hand the ticket over if only the probes of all other sites fail. Default: false.
     pub move_on_remote_probes: Option<bool>,
@@ -259,7 +259,7 @@ pub struct TicketConfig {
     /// of `[timing]`.
     pub stop_budget: Option<Span>,
     /// The resources that may run at two sites if their stop fails or hangs, or `["*"]` for all.
-    /// See [containment.md](containment.md).
+    /// See [containment.md](../how-to/containment.md).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_uncontained: Vec<String>,
     /// The ticket's group. `tierce sites evacuate` moves the tickets of a group to the same site.
@@ -269,7 +269,7 @@ pub struct TicketConfig {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
     /// This machine mounts its root file system only while it holds the ticket. See
-    /// [early-start.md](early-start.md). Default: false.
+    /// [early-start.md](../how-to/early-start.md). Default: false.
     pub root: Option<bool>,
     /// The database that follows the ticket. It is promoted before the resources start.
     pub data: Option<Box<DataConfig>>,
@@ -299,7 +299,7 @@ pub struct TicketConfig {
     pub routers: Vec<RouterConfig>,
 }
 
-/// How a ticket is lent to programs that Tierce does not start: [run.md](run.md).
+/// How a ticket is lent to programs that Tierce does not start: [run.md](../how-to/run.md).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct LendConfig {
@@ -314,7 +314,7 @@ pub struct LendConfig {
     pub stop_timeout: Option<Span>,
 }
 
-/// A request that tests the service as a client would: [probes.md](probes.md).
+/// A request that tests the service as a client would: [probes.md](../how-to/probes.md).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ProbeConfig {
@@ -675,7 +675,7 @@ pub struct ClusterConfig {
     /// Default: `watchdog` of `[timing]`.
     pub guard_margin_ms: Option<u64>,
     /// Further tables that each node keeps for itself, such as `ticket.web.bgp`. See
-    /// [differences.md](differences.md).
+    /// [differences.md](../how-to/differences.md).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub local_keys: Vec<String>,
     pub dump: Option<DumpConfig>,
@@ -684,7 +684,7 @@ pub struct ClusterConfig {
 }
 
 /// With this table, the node announces its own crash, and keeps its power until its dump has ended.
-/// See [crash-dumps.md](crash-dumps.md).
+/// See [crash-dumps.md](../how-to/crash-dumps.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DumpConfig {

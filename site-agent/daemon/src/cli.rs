@@ -224,7 +224,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         agent::lock_data_dir(&config.data).is_ok()
     }) {
         Ok(lock) => lock,
-        Err(e) => return print_start_error(&e, remedy!("docs/early-start.md")),
+        Err(e) => return print_start_error(&e, remedy!("docs/how-to/early-start.md")),
     };
     // Lock before starting anything: two agents must never share a data directory.
     let _lock = match agent::lock_data_dir(&config.data) {

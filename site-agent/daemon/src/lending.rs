@@ -1,4 +1,5 @@
-//! Starts the HTTP API, and tells it what the ledger says (L3, L5 and L8 in docs/protocol.md).
+//! Starts the HTTP API, and tells it what the ledger says (L3, L5 and L8 in
+//! docs/explanation/protocol.md).
 
 use std::io;
 use std::net::TcpListener;

@@ -1,6 +1,6 @@
 //! Tests agent processes with a faulty store, certificate, configuration, handler or resource. Each
-//! fault must be reported with a remedy, and must never cause an unsafe move. docs/specification.md
-//! lists the faults and their tests.
+//! fault must be reported with a remedy, and must never cause an unsafe move.
+//! docs/reference/specification.md lists the faults and their tests.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,6 +1,6 @@
 //! Tests agent processes on a machine with a faulty clock, disk or firewall. A wall clock step must
 //! have no effect, a holder with a drifting clock must stop its services, and so must one whose
-//! disk fails. docs/specification.md lists the faults and their tests.
+//! disk fails. docs/reference/specification.md lists the faults and their tests.
 //!
 //! The tests manipulate clocks by preloading libfaketime.
 

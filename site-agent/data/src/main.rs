@@ -38,7 +38,7 @@ tierce-driver: observes and controls a database for tierce-agent, which starts t
 usage: tierce-driver call DRIVER ACTION [ARGUMENTS]
 
 This runs one action of a shipped driver, without regard to the ticket. Use it only to diagnose.
-/usr/share/doc/tierce/data-drivers.md lists the actions and the environment.";
+/usr/share/doc/tierce/how-to/data-drivers.md lists the actions and the environment.";
 
 fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|panic| {

@@ -1,7 +1,7 @@
 //! Pure decision logic that keeps a machine's resources within their lease, without clock or I/O.
 //!
 //! The agent, the executor, the guard and the simulator all share this code. The rules C3, C4 and
-//! C6 are listed in docs/safety.md.
+//! C6 are listed in docs/explanation/safety.md.
 //!
 //! - [`runner`]: the next action for a ticket's resources, and its timeout.
 //! - [`lease`]: when a cgroup is killed (C4), and until when a resource may start (C6).

@@ -1,5 +1,5 @@
-//! Bugs that tests can switch on to break the containment rules C3, C4 and C6 of docs/safety.md.
-//! They work like those of [`tierce_ticket::mutants`].
+//! Bugs that tests can switch on to break the containment rules C3, C4 and C6 of
+//! docs/explanation/safety.md. They work like those of [`tierce_ticket::mutants`].
 
 tierce_ticket::bugs! {
     /// A failed stop action counts as a stop.

@@ -1,5 +1,5 @@
 //! Decides how one resource's stop escalates to a kill, and what evidence proves a stop (rules C4
-//! and C3 in docs/safety.md).
+//! and C3 in docs/explanation/safety.md).
 
 use crate::mutants::{Bug, is_active};
 

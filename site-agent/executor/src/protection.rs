@@ -19,7 +19,7 @@ use crate::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
 pub const ALL_RESOURCES_WILDCARD: &str = "*";
 
 pub const USE_DRBD_DRIVER_HINT: &str = "write driver = \"drbd\", max-loss = \"0\" and \
-    params = { resource = \"r0\" } into [ticket.data]; see docs/drbd.md";
+    params = { resource = \"r0\" } into [ticket.data]; see docs/how-to/drbd.md";
 
 /// The operator's choices for one ticket on one machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -327,8 +327,13 @@ impl Device {
         let parts = suffix.rsplit_once('_').and_then(|(action, setting)| {
             Some((AgentAction::ALL.into_iter().find(|v| v.as_str() == action)?, setting))
         });
-        let unknown =
-            || self.parameter_error(name, "is not known", "leave it out, or see docs/fencing.md");
+        let unknown = || {
+            self.parameter_error(
+                name,
+                "is not known",
+                "leave it out, or see docs/how-to/fencing.md",
+            )
+        };
         let (action, setting) = parts.ok_or_else(unknown)?;
         let mut overrides = self.action_overrides.get(&action).cloned().unwrap_or_default();
         match setting {
@@ -630,7 +635,7 @@ mod tests {
             (&[("password", "a\naction=on")], "in one"),
             (&[("pcmk_off_timeout", "soon")], "60s"),
             (&[("pcmk_off_retries", "0")], "1 to"),
-            (&[("pcmk_what", "1")], "docs/fencing.md"),
+            (&[("pcmk_what", "1")], "docs/how-to/fencing.md"),
         ] {
             let error = device_with(parameters).unwrap_err().to_string();
             assert!(error.contains(expected), "{parameters:?}: {error}");

@@ -1,7 +1,7 @@
 //! The kdump parameters that a node publishes, and the announcements of its crash kernel.
 //!
 //! `core/job/dump.rs` turns an announcement into a fencing proof. For operators:
-//! docs/crash-dumps.md.
+//! docs/how-to/crash-dumps.md.
 
 use std::collections::BTreeMap;
 use std::fmt;

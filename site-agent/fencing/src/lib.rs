@@ -26,7 +26,7 @@
 //! - *ONE AT A TIME*: two fencings of one node never overlap.
 //! - No secret appears in an argument, a log or an error.
 //!
-//! For operators: docs/fencing.md.
+//! For operators: docs/how-to/fencing.md.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

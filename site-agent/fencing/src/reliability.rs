@@ -5,7 +5,7 @@
 //! the device does not know. Some agents never touch the machine at all. The FenceAgentAPI does not
 //! distinguish these kinds, so `RELIABILITY_BY_AGENT` does, based on the code of Debian's
 //! fence-agents 4.12. tests/devices/known.toml has the evidence against each unreliable agent, and
-//! the fence simulator checks that file against the table (see docs/fence-simulator.md).
+//! the fence simulator checks that file against the table (see docs/how-to/fence-simulator.md).
 
 use std::collections::BTreeMap;
 
@@ -42,8 +42,8 @@ const OFF_IF_PORT_UNREADABLE: OffReliability =
 const OFF_IF_OUTLET_UNREADABLE: OffReliability =
     OffReliability::AmbiguousOutlet("has an outlet that the device cannot read");
 
-/// Sorted by agent name, for binary search. A test checks that docs/fencing.md mentions each of
-/// these agents.
+/// Sorted by agent name, for binary search. A test checks that docs/how-to/fencing.md mentions each
+/// of these agents.
 const RELIABILITY_BY_AGENT: &[(&str, OffReliability)] = &[
     ("fence_aliyun", OffReliability::Reliable),
     ("fence_alom", OffReliability::Reliable),
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn known_agents_are_sorted_and_documented() {
-        let page = include_str!("../../../docs/fencing.md");
+        let page = include_str!("../../../docs/how-to/fencing.md");
         let names: Vec<&str> = page.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
         assert!(
             RELIABILITY_BY_AGENT.is_sorted_by_key(|(agent, _)| agent),

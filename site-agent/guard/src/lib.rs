@@ -8,7 +8,7 @@
 //! scheduling where permitted.
 //!
 //! - `core`: the deadline state machine, without clock or I/O. It enforces rules R13 and R14 of
-//!   docs/protocol.md: services run only under a lease, and stop before it ends.
+//!   docs/explanation/protocol.md: services run only under a lease, and stop before it ends.
 //! - `wire`, `client`: the protocol between agent and guard, and its client.
 //! - `stop_runner`: runs stop commands in parallel, without allocating.
 //! - `last_resort`: watchdog device, sysrq, kill, or a recording for tests.

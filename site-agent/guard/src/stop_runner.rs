@@ -1,9 +1,9 @@
 //! Runs pre-registered stop commands in parallel, without allocating.
 //!
 //! The guard uses `fork`, because `posix_spawn` waits for the `exec`, which can block on a hung
-//! disk. That would delay the cgroup kill and the last resort (rule C4 in docs/safety.md). Each
-//! command gets its own process group, reads `/dev/null`, writes to the guard's standard error, and
-//! uses ordinary scheduling.
+//! disk. That would delay the cgroup kill and the last resort (rule C4 in
+//! docs/explanation/safety.md). Each command gets its own process group, reads `/dev/null`, writes
+//! to the guard's standard error, and uses ordinary scheduling.
 
 use crate::core::{SlotId, Term, Ticket};
 use crate::limits::{MAX_PARALLEL_STOPS, MAX_STOP_COMMAND_ARGS, MAX_STOP_COMMAND_BYTES};

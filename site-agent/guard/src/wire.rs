@@ -63,7 +63,7 @@ pub enum Request<'a> {
     Hello {
         role: ClientRole,
         /// How long before a lease deadline the guard takes its last resort (W in
-        /// docs/protocol.md).
+        /// docs/explanation/protocol.md).
         watchdog_margin_ms: u32,
     },
     /// Starts guarding the tickets, or extends their leases.
@@ -234,7 +234,8 @@ pub struct Status {
     pub stopping_count: u32,
     /// Tickets for which the last resort was taken, but whose services are not confirmed dead.
     pub reset_requested_count: u32,
-    /// How long before a lease deadline the guard takes its last resort (W in docs/protocol.md).
+    /// How long before a lease deadline the guard takes its last resort (W in
+    /// docs/explanation/protocol.md).
     pub watchdog_margin_ms: u32,
     /// Zero if there is no watchdog.
     pub watchdog_timeout_ms: u32,

@@ -1,4 +1,5 @@
-//! The rules by which a site lends a ticket's lease to programs (L1 to L8 in docs/protocol.md).
+//! The rules by which a site lends a ticket's lease to programs (L1 to L8 in
+//! docs/explanation/protocol.md).
 //!
 //! A *borrower* is a program that Tierce does not start, such as a worker under `tierce run`. It
 //! asks the site's agent for the time that is left, and ends by itself when that time is over. A

@@ -1,5 +1,5 @@
-//! Bugs that tests can switch on to break the rules L1, L3 and L4 of docs/protocol.md. They work
-//! like those of [`tierce_ticket::mutants`].
+//! Bugs that tests can switch on to break the rules L1, L3 and L4 of docs/explanation/protocol.md.
+//! They work like those of [`tierce_ticket::mutants`].
 
 tierce_ticket::bugs! {
     /// A borrower counts its time from the answer, not from its question.

@@ -18,7 +18,7 @@ const MAX_REMEMBERED_RETURNS: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Loan {
     pub term: Term,
-    /// D − W − B in docs/protocol.md.
+    /// D − W − B in docs/explanation/protocol.md.
     pub stop_at: HolderTime,
     /// D − W.
     pub kill_at: HolderTime,

@@ -1,4 +1,4 @@
-//! Known differences from Pacemaker. docs/scheduler.md gives the reason for each.
+//! Known differences from Pacemaker. docs/explanation/scheduler.md gives the reason for each.
 //!
 //! A difference is classified by experiment. Each kind has an edit that removes its cause from the
 //! CIB and nothing else. The difference is of that kind only if both schedulers agree after the
@@ -30,7 +30,7 @@ impl KnownDifference {
         Self::GuestInMaintenance,
     ];
 
-    /// Must match the name in docs/scheduler.md.
+    /// Must match the name in docs/explanation/scheduler.md.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::TicketWithoutFencing => "ticket without fencing",

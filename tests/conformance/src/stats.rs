@@ -23,7 +23,7 @@ pub(crate) struct CaseLabel {
 pub(crate) enum ComparisonVerdict {
     Same,
     Differs(PlanDiff),
-    /// The difference is documented in docs/scheduler.md.
+    /// The difference is documented in docs/explanation/scheduler.md.
     KnownDifference(KnownDifference),
     /// Tierce rejected the CIB with an error message.
     RefusedByTierce(String),

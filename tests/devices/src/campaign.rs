@@ -89,7 +89,10 @@ fn select_test_cases(options: &Options, known: &KnownFindings) -> anyhow::Result
                 || case.fault == DeviceFault::NONE
                 || known.expects_serious_finding(case))
     });
-    ensure!(!cases.is_empty(), "no device has this agent and fault; see docs/fence-simulator.md");
+    ensure!(
+        !cases.is_empty(),
+        "no device has this agent and fault; see docs/how-to/fence-simulator.md"
+    );
     Ok(cases)
 }
 

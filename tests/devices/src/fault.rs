@@ -8,7 +8,7 @@ use tierce_tests::random::Random;
 
 use crate::script::{DeviceScript, DeviceTransport};
 
-/// A way in which a simulated fence device misbehaves or is unusual. docs/fence-simulator.md
+/// A way in which a simulated fence device misbehaves or is unusual. docs/how-to/fence-simulator.md
 /// describes each kind, and a test checks that none is missing there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn every_fault_kind_is_documented_and_applies_to_a_device() {
-        let page = include_str!("../../../docs/fence-simulator.md");
+        let page = include_str!("../../../docs/how-to/fence-simulator.md");
         let library = crate::script::load_all_device_scripts().unwrap();
         let faults: Vec<_> = library
             .iter()

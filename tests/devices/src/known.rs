@@ -27,7 +27,7 @@ pub(crate) struct DeviceFindings {
     no_proof_reason: Option<String>,
 }
 
-/// A rule of docs/fencing.md that keeps Tierce from believing an agent's false "off".
+/// A rule of docs/how-to/fencing.md that keeps Tierce from believing an agent's false "off".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum FalseOffDefence {

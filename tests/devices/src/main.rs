@@ -5,7 +5,7 @@
 //! servers expose the device inside a sandbox from `pool`. There, a worker has Tierce fence a
 //! machine with an unmodified agent. `campaign` compares the results with the findings in `known`.
 //!
-//! For users and contributors: docs/fence-simulator.md.
+//! For users and contributors: docs/how-to/fence-simulator.md.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Parses device files, the TOML descriptions of simulated fence devices. docs/fence-simulator.md
-//! describes the format.
+//! Parses device files, the TOML descriptions of simulated fence devices.
+//! docs/how-to/fence-simulator.md describes the format.
 //!
 //! Every transport turns a request into one line of text, and the first matching rule gives the
 //! response. A file therefore works regardless of the order of an agent's requests.
@@ -164,7 +164,7 @@ impl DeviceScript {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let read = || Self::parse(&name, &std::fs::read_to_string(path)?);
-        read().with_context(|| format!("{}; see docs/fence-simulator.md", path.display()))
+        read().with_context(|| format!("{}; see docs/how-to/fence-simulator.md", path.display()))
     }
 
     pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Self> {

@@ -1,4 +1,4 @@
-//! `tierce run` and the HTTP API on real agents (L1 to L8 in docs/protocol.md).
+//! `tierce run` and the HTTP API on real agents (L1 to L8 in docs/explanation/protocol.md).
 
 use std::fs;
 use std::io::Write as _;

@@ -1,8 +1,8 @@
 //! The daemons' metrics: the lists ([`agent`], [`arbitrator`], [`node`]), the [`MetricsPage`] that
 //! is built from them for each scrape, and the listener that serves it ([`http`]).
 //!
-//! `docs/metrics.md` is generated from the lists. The alert rules and the dashboard in `deploy/`
-//! may use only listed metrics. Tests of this crate check both.
+//! `docs/reference/metrics.md` is generated from the lists. The alert rules and the dashboard in
+//! `deploy/` may use only listed metrics. Tests of this crate check both.
 //!
 //! The page uses Prometheus' text format, version 0.0.4. Every scraper reads it, and
 //! `promtool check metrics` validates it.

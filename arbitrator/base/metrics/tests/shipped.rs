@@ -44,7 +44,7 @@ fn render_metric_tables() -> String {
 
 #[test]
 fn metrics_doc_is_up_to_date() {
-    let page = read_repo_file("docs/metrics.md");
+    let page = read_repo_file("docs/reference/metrics.md");
     let (before, rest) = page.split_once(GENERATED_TABLES_BEGIN).unwrap();
     let (_, after) = rest.split_once(GENERATED_TABLES_END).unwrap();
     let expected = format!(
@@ -52,10 +52,10 @@ fn metrics_doc_is_up_to_date() {
         render_metric_tables()
     );
     if std::env::var_os("TIERCE_WRITE").is_some() {
-        std::fs::write(repo_path("docs/metrics.md"), &expected).unwrap();
+        std::fs::write(repo_path("docs/reference/metrics.md"), &expected).unwrap();
         return;
     }
-    let hint = "docs/metrics.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce-metrics";
+    let hint = "metrics.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce-metrics";
     assert!(page == expected, "{hint}");
 }
 

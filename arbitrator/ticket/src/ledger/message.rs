@@ -389,7 +389,8 @@ mod tests {
             last_raft_term: RaftTerm(1),
             is_transfer: false,
         };
-        // The limit is half of the 48-bit index range of a `Term` (docs/specification.md).
+        // The limit is half of the 48-bit index range of a `Term`
+        // (docs/reference/specification.md).
         let max = 1u64 << 47;
         assert_eq!(vote(max).validate(RaftTerm(5)), Ok(()));
         assert!(vote(max + 1).validate(RaftTerm(5)).is_err());

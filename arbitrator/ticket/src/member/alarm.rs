@@ -24,7 +24,7 @@ pub enum Alarm {
     /// A peer has called this store an older copy, without evidence that this member has signed.
     #[error(
         "{reported_by} falsely claims that this store has lost records; the claim has no effect, \
-         and that member is compromised or faulty; next: {} (docs/trust.md)",
+         and that member is compromised or faulty; next: {} (docs/explanation/trust.md)",
         Tierce::SitesRemove(reported_by)
     )]
     FalseAccusation { reported_by: MemberName },
@@ -32,7 +32,7 @@ pub enum Alarm {
     #[error(
         "this store comes from another machine, which may still run; it takes no part until more \
          voters answer; next: start them, or switch that machine off for good, delete the file \
-         store.machine beside the store, and restart this member (docs/trust.md)"
+         store.machine beside the store, and restart this member (docs/explanation/trust.md)"
     )]
     StoreOnOtherMachine,
     /// Fewer than a majority of the other voters say that this member was removed.
@@ -65,7 +65,7 @@ pub enum Alarm {
     #[error(
         "this member's certificates were revoked: it was removed, or another site went on \
          alone; it takes no part any more and stops what depends on its tickets; \
-         next: docs/disaster.md"
+         next: docs/how-to/disaster.md"
     )]
     CertificatesRevoked,
     /// Only the settings that must be equal at all sites are compared.
@@ -106,7 +106,7 @@ pub enum Alarm {
     #[error(
         "decision {index} in the ledger forges {forgery}; the forgery had no effect; the leader \
          that wrote it is compromised or faulty; next: find the leader of that time in the \
-         log, and remove it: {} (docs/trust.md)",
+         log, and remove it: {} (docs/explanation/trust.md)",
         Tierce::SitesRemove(&"NAME")
     )]
     ForgedEntry {
@@ -117,7 +117,8 @@ pub enum Alarm {
     /// R21: the ledger's key for this member differs from the one in its store.
     #[error(
         "the ledger has a wrong signing key for this member, so others could sign in its name; \
-         it takes no part; next: check the other members (docs/trust.md), start this one with an \
+         it takes no part; next: check the other members (docs/explanation/trust.md), start this \
+         one with an \
          empty store, and run {}",
         Tierce::SitesAdmit(&"NAME")
     )]
@@ -125,7 +126,8 @@ pub enum Alarm {
     /// R21: a snapshot lacks a key that this member knows.
     #[error(
         "the leader sent a snapshot that drops or replaces signing keys; this member refused it \
-         and takes no part; next: stop that leader (docs/trust.md), then restart this member"
+         and takes no part; next: stop that leader (docs/explanation/trust.md), then restart this \
+         member"
     )]
     SnapshotDropsKeys,
     #[error("the ledger refused an impossible request: {0}")]
@@ -144,7 +146,7 @@ pub enum Alarm {
     /// Somebody has founded a second cluster under the same authority.
     #[error(
         "{member} belongs to another cluster of this tenant, so services may run twice; next: \
-         stop the members of the wrong cluster: {} (docs/disaster.md)",
+         stop the members of the wrong cluster: {} (docs/how-to/disaster.md)",
         Tierce::PkiRevoke(&"DIR", &"NAME")
     )]
     PeerInOtherCluster { member: MemberName },

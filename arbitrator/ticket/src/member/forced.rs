@@ -56,7 +56,7 @@ impl Member {
         if self.joined.as_ref().is_some_and(JoinedState::is_two_site_cluster) {
             remedy!(
                 "decisions need both sites; without the other one, add --force to {} \
-                 or revoke (docs/two-sites.md)",
+                 or revoke (docs/how-to/two-sites.md)",
                 Verb::TicketsGrant
             )
         } else {

@@ -1,6 +1,6 @@
 //! Decides until when a node may answer clients, and when its daemons must end. It does no I/O.
 //!
-//! docs/ctdb.md explains why the deadlines computed here are safe.
+//! docs/how-to/ctdb.md explains why the deadlines computed here are safe.
 
 use std::time::Duration;
 

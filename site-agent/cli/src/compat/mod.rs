@@ -1,7 +1,8 @@
 //! Emulates Pacemaker's and corosync's programs, so that pcs and crmsh work on Tierce's nodes.
 //!
 //! The package `tierce-pacemaker-compat` moves these programs to `ORIGINAL_PROGRAMS_DIR`, and puts
-//! a script in their place that calls `tierce pacemaker-compat NAME ...`. See docs/pcs-crmsh.md.
+//! a script in their place that calls `tierce pacemaker-compat NAME ...`. See
+//! docs/how-to/pcs-crmsh.md.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -120,7 +121,7 @@ fn parse_args<P: Parser>(
 
 fn unsupported_failure(name: &str, args: &[String], alternative: impl Into<Remedy>) -> Failure {
     let message = format!("Tierce runs this site, and does not support: {name} {}", args.join(" "));
-    let page = remedy!("/usr/share/doc/tierce/pcs-crmsh.md");
+    let page = remedy!("/usr/share/doc/tierce/how-to/pcs-crmsh.md");
     Failure::new(codes::USAGE, message, "nothing was done", page, alternative)
 }
 

@@ -333,7 +333,7 @@ fn grade_fence_monitor_result(
         Err(error) => Check::bad(
             "fencing",
             format!("{device} of {site}: {error}"),
-            remedy!("docs/fencing.md"),
+            remedy!("docs/how-to/fencing.md"),
         ),
     }
 }

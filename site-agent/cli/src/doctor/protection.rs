@@ -65,7 +65,7 @@ pub(super) fn check_containment_support(config: &Config) -> Option<Check> {
         Err(error) => Check::weak(
             "cgroups",
             format!("nothing is contained: {error}"),
-            remedy!("see docs/containment.md"),
+            remedy!("see docs/how-to/containment.md"),
         ),
     })
 }

@@ -45,7 +45,7 @@ pub(super) fn check_digests_match_across_sites(ticket: &TicketView, sites: &[&st
         let before = checks.len();
         checks.extend(differing_sections(reference, digests).into_iter().map(|part| {
             let next = if let DigestSource::Databases(files, _) = part.source {
-                remedy!("copy {} {direction}: docs/samba.md, step 5", files.join(", "))
+                remedy!("copy {} {direction}: docs/how-to/samba.md, step 5", files.join(", "))
             } else {
                 remedy!("make smb.conf equal; at both: testparm -s --option=clustering=no")
             };

@@ -89,7 +89,7 @@ To repeat a drill, describe it in a file such as /etc/tierce/drills/web-monthly.
   tierce drill schedule                      show when each drill is due, and what delays it
   systemctl enable --now tierce-drill.timer  run drills when they are due
 
-/usr/share/doc/tierce/drills.md lists all keys of the file.";
+/usr/share/doc/tierce/how-to/drills.md lists all keys of the file.";
 
 /// The arguments of `tierce drill`.
 #[derive(Clone, Debug, Args)]

@@ -507,7 +507,7 @@ fn failure_from_config_error(path: &Path, text: &str, e: &ConfigError) -> Failur
         }
     };
     let inspect = Tierce::DrillRunCheck(&file);
-    let safer = remedy!("correct the file; /usr/share/doc/tierce/drills.md has every key");
+    let safer = remedy!("correct the file; /usr/share/doc/tierce/how-to/drills.md has every key");
     Failure::new(code, error, "nothing was done", inspect, safer)
 }
 
@@ -529,9 +529,9 @@ mod tests {
         failure_from_config_error(Path::new("web.toml"), text, &e).view.error.clone()
     }
 
-    /// The drill files in docs/drills.md, and the example that the package ships.
+    /// The drill files in docs/how-to/drills.md, and the example that the package ships.
     fn documented_examples() -> Vec<String> {
-        let page = include_str!("../../../../docs/drills.md");
+        let page = include_str!("../../../../docs/how-to/drills.md");
         let blocks = page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
         let packaged =
             include_str!("../../../../deploy/files/usr/share/doc/tierce/examples/drill.toml");

@@ -203,7 +203,7 @@ fn local_site_index(members: &[NamedMember<'_>], args: &BoothArgs) -> Result<usi
         Some(n) if members[n].entry.key == "arbitrator" => Err(usage_error(
             "booth",
             format!("{site} is an arbitrator, which needs no agent.toml"),
-            remedy!("run tierce-arbitrator there: docs/moving.md says how"),
+            remedy!("run tierce-arbitrator there: docs/how-to/moving.md says how"),
         )),
         Some(n) => Ok(n),
     }
@@ -424,7 +424,9 @@ impl BoothImport<'_> {
         output.push_toml_key("name", ticket.name.as_str());
         output.push_toml_key("mode", if ticket.is_manual { "manual" } else { "auto" });
         if self.uses_freeze_policy(ticket) {
-            output.push_line("# It keeps running when the other site is away: docs/two-sites.md.");
+            output.push_line(
+                "# It keeps running when the other site is away: docs/how-to/two-sites.md.",
+            );
             output.push_toml_key("loss-policy", "freeze");
         }
         if !ticket.is_manual {

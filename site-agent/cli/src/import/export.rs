@@ -275,7 +275,7 @@ fn unsupported_settings(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
         (
             has_endpoint,
             "address",
-            "address, names and routes are for resources in Pacemaker: docs/switchover.md",
+            "address, names and routes are for resources in Pacemaker: docs/how-to/switchover.md",
         ),
     ];
     all.into_iter()

@@ -328,7 +328,7 @@ fn validate_generated_config(text: &str) -> Result<Config, Failure> {
             codes::INVALID_FILE,
             format!("the generated agent.toml is invalid: {e}"),
             "nothing was written",
-            remedy!("docs/moving.md"),
+            remedy!("docs/how-to/moving.md"),
             remedy!("correct the imported file or the options"),
         )
     })

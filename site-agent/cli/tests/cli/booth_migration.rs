@@ -186,7 +186,7 @@ fn run_tierce_on_member(booth: &BoothCluster, member: usize, args: &[&str]) -> S
     out.map_or_else(|e| e.to_string(), |out| String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// Covers the second step of docs/moving.md: Tierce runs beside booth with the imported
+/// Covers the second step of docs/how-to/moving.md: Tierce runs beside booth with the imported
 /// configuration, and makes the same decisions without managing any resource.
 #[test]
 fn shadow_cluster_fails_over_like_running_booth() {

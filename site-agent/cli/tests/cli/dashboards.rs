@@ -22,8 +22,8 @@ use super::loopback::{LoopbackCluster, path_str, retry_until_success};
 use super::support::{run_tierce, run_tierce_at};
 
 /// The limit for the first paint of a page with a thousand tickets, as the browser measures it. It
-/// is far above the target of 300 ms (docs/specification.md), because other tests and builds share
-/// the test machine.
+/// is far above the target of 300 ms (docs/reference/specification.md), because other tests and
+/// builds share the test machine.
 const MAX_FIRST_PAINT_MS: f64 = 2_000.0;
 
 /// A `tierce web` process, killed on drop.

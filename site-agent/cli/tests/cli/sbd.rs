@@ -7,7 +7,7 @@ use tierce_rig::SharedDisk;
 
 use super::support::run_tierce;
 
-/// A site of three nodes, with the lease times of docs/sbd.md.
+/// A site of three nodes, with the lease times of docs/how-to/sbd.md.
 const AGENT_CONFIG: &str = r#"tenant = "shop"
 site = "paris"
 node = "p1"

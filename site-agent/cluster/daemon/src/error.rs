@@ -184,13 +184,13 @@ impl Diagnose for NodeError {
             }
             Self::NoFenceDevice(node) => {
                 Diagnosis::nothing_changed(format!("no fence device covers {node}"))
-                    .with_remedy(remedy!("docs/fencing.md lists suitable devices"))
+                    .with_remedy(remedy!("docs/how-to/fencing.md lists suitable devices"))
             }
             Self::NoProof { node, devices } => Diagnosis::nothing_changed(format!(
                 "{} cannot prove that {node} is off",
                 devices.join(" and ")
             ))
-            .with_remedy(remedy!("docs/fencing.md lists suitable devices")),
+            .with_remedy(remedy!("docs/how-to/fencing.md lists suitable devices")),
             Self::NoPowerSwitch => Diagnosis::nothing_changed("this site has no fence device")
                 .with_remedy(remedy!("press the power button")),
             Self::NotKnownOff(node) => {

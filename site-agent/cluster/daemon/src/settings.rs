@@ -114,7 +114,7 @@ impl Default for GuardSettings {
 
 impl GuardSettings {
     /// Returns how long before the end of a lease the guard applies its last resort. This is the
-    /// watchdog timeout W of docs/protocol.md.
+    /// watchdog timeout W of docs/explanation/protocol.md.
     pub fn last_resort_margin(&self) -> Duration {
         Duration::from_millis(self.margin_ms)
     }

@@ -3,7 +3,7 @@
 //! Pacemaker's scheduler is not a pure pipeline, and our plans must equal its plans. An earlier
 //! result therefore reaches a later stage as `Sealed`: any module can read it, and only this module
 //! can write it. Each revision is a method of the one stage that may make it, so the compiler keeps
-//! this list complete. Keep it in step with "Feedback loops" in docs/scheduler.md.
+//! this list complete. Keep it in step with "Feedback loops" in docs/explanation/scheduler.md.
 //!
 //! No revision makes a stage run again. A decision that was made before a revision stands, and the
 //! next plan sees the consequences.

@@ -36,7 +36,7 @@
 //!   exclusive discovery removes a node from the scores of a clone's instances.
 //!
 //! The last stage also begins before placement, because a changed definition can require a stop
-//! that makes a node unclean. "Feedback loops" in docs/scheduler.md has the details.
+//! that makes a node unclean. "Feedback loops" in docs/explanation/scheduler.md has the details.
 //!
 //! # Reading a plan
 //!

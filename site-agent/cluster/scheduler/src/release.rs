@@ -2,7 +2,7 @@
 //!
 //! A site may give a ticket back only when none of the ticket's resources is active. The controller
 //! therefore runs these steps before all others, and the release waits for no other step. See "When
-//! a ticket is lost" in docs/scheduler.md.
+//! a ticket is lost" in docs/explanation/scheduler.md.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Ticket loss scenarios that Pacemaker's regression suite does not cover. See docs/scheduler.md,
-//! "When a ticket is lost".
+//! Ticket loss scenarios that Pacemaker's regression suite does not cover. See
+//! docs/explanation/scheduler.md, "When a ticket is lost".
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,6 @@
 //! Decides when a holder that cannot serve hands its ticket to another site. It does no I/O, so the
-//! agent and the simulator run the same code. docs/probes.md explains the rules to operators.
+//! agent and the simulator run the same code. docs/how-to/probes.md explains the rules to
+//! operators.
 //!
 //! - **G1** In mode `auto`, a holder that cannot serve for a set time hands the ticket to a fit
 //!   site. Without a proof of its stop, it lets the lease expire only if that is certain to stop

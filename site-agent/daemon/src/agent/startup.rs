@@ -99,7 +99,7 @@ impl StartError {
                 format!(
                     "{effect}: a new cluster would run the services beside {site}, if it returns"
                 ),
-                remedy!("docs/disaster.md"),
+                remedy!("docs/how-to/disaster.md"),
                 remedy!(
                     "put the store and the file back, then: {}; if that site was \
                      removed or its disks are wiped, delete `data`/known-sites",

@@ -1,4 +1,4 @@
-//! Sends events to the configured alert hooks. docs/alerts.md lists the events.
+//! Sends events to the configured alert hooks. docs/how-to/alerts.md lists the events.
 //!
 //! `ledger` converts decisions to events. `changes` detects the events that have no ledger entry,
 //! by comparing successive polls of the cluster. Neither does any I/O.

@@ -1,4 +1,4 @@
-//! Runs the data driver of a ticket. docs/data-drivers.md has the contract.
+//! Runs the data driver of a ticket. docs/how-to/data-drivers.md has the contract.
 //!
 //! The runner promotes and demotes the copy, so both follow the lease like any resource. All other
 //! actions belong to the copy's task in `agent/copies`. The runner asks that task for a
@@ -406,7 +406,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_example_of_the_contract_changes_roles() {
-        let page = include_str!("../../../../docs/data-drivers.md");
+        let page = include_str!("../../../../docs/how-to/data-drivers.md");
         let (driver, _dir) =
             script_driver(page.split("```").find_map(|b| b.strip_prefix("sh\n")).unwrap());
         let limit = Duration::from_secs(20);

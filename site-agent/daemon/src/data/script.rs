@@ -1,4 +1,4 @@
-//! The contract of a third party's driver, which docs/data-drivers.md describes.
+//! The contract of a third party's driver, which docs/how-to/data-drivers.md describes.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Early start: a machine mounts its root file system only with a ticket (docs/early-start.md).
+//! Early start: a machine mounts its root file system only with a ticket
+//! (docs/how-to/early-start.md).
 //!
 //! - `wait` runs in the initramfs. It starts the keeper, and returns when root may be mounted.
 //! - `keeper` runs until power-off. It starts the guard once. It also runs the *early agent*, the
@@ -30,7 +31,7 @@ const EARLY_AGENT_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EarlyStartError {
-    #[error("this command runs only in an initramfs: docs/early-start.md")]
+    #[error("this command runs only in an initramfs: docs/how-to/early-start.md")]
     NoInitramfs,
     #[error(transparent)]
     Config(#[from] Box<tierce_config::ConfigError>),

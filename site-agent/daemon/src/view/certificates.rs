@@ -164,7 +164,10 @@ impl AgentSnapshot {
         let is_arbitrator =
             self.config.members.iter().any(|m| m.name == refused && m.role == Role::Arbitrator);
         let invite = if is_arbitrator {
-            remedy!("add {refused} again, as docs/disaster.md says: {}", Tierce::Invite(&refused))
+            remedy!(
+                "add {refused} again, as docs/how-to/disaster.md says: {}",
+                Tierce::Invite(&refused)
+            )
         } else {
             let (invite, join) = (Tierce::Invite(&machine), Verb::Join);
             remedy!("on a machine that works: {invite}; then at {machine}: {join} --replace")

@@ -1,4 +1,4 @@
-//! Derives the status findings, worst first, each with a remedy. docs/status.md lists them.
+//! Derives the status findings, worst first, each with a remedy. docs/how-to/status.md lists them.
 //!
 //! *Critical* means that clients get no answer. *Degraded* means that they do, but some redundancy
 //! or protection is missing. A finding names sites and never says "here", so it reads the same at

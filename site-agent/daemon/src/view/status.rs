@@ -262,11 +262,13 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
             )
         }
         (Participation::OutOfService(Alarm::Removed | Alarm::CertificatesRevoked), _) => remedy!(
-            "to bring it back, follow docs/disaster.md; at another member: {}",
+            "to bring it back, follow docs/how-to/disaster.md; at another member: {}",
             Tierce::Invite(&member_state.local_name)
         ),
         (Participation::OutOfService(Alarm::SnapshotDropsKeys), _) => {
-            remedy!("stop the leader (docs/trust.md), then: systemctl restart tierce-agent")
+            remedy!(
+                "stop the leader (docs/explanation/trust.md), then: systemctl restart tierce-agent"
+            )
         }
         (Participation::OutOfService(_), _) => remedy!(
             "restart the agent with an empty store; then, at another member: {}",

@@ -20,7 +20,7 @@ pub use tierce_driver_protocol::{DetachOutcome, Peer, SavedData, StoreSpec, Urge
 use tierce_ticket::data::{StandbyName, StoreObservation};
 use tokio::time::Instant;
 
-/// Controls one copy of a store. docs/data-drivers.md says what each action must achieve.
+/// Controls one copy of a store. docs/how-to/data-drivers.md says what each action must achieve.
 ///
 /// The observer keeps one instance, so a driver can keep its connections. But any action may also
 /// run in a new process. An action can be cancelled at any `await`, and can be repeated.

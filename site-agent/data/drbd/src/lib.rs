@@ -464,7 +464,10 @@ impl Driver for Drbd {
             while let Err(error) = drbdsetup(&["secondary"], minor).await {
                 if attempts == DEMOTION_ATTEMPTS {
                     let holders = device::list_holders(minor).join(", ");
-                    ensure!(holders.is_empty(), "{holders} holds drbd{minor}; see docs/drbd.md");
+                    ensure!(
+                        holders.is_empty(),
+                        "{holders} holds drbd{minor}; see docs/how-to/drbd.md"
+                    );
                     bail!("{error:#}; to find who has it open: fuser -vm /dev/drbd{minor}");
                 }
                 attempts += 1;

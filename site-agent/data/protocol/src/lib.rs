@@ -79,7 +79,7 @@ pub enum Urgency {
     Emergency,
 }
 
-/// docs/data-drivers.md says what each action achieves.
+/// docs/how-to/data-drivers.md says what each action achieves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     Observe,

@@ -71,7 +71,7 @@ pub struct TicketRunPlan {
     /// If set, every start fails at once with this reason.
     pub start_refusal_reason: Option<String>,
     /// The time from when the guard begins its own stop until it takes its last resort (B in
-    /// docs/protocol.md).
+    /// docs/explanation/protocol.md).
     pub stop_budget: Duration,
 }
 

@@ -9,7 +9,7 @@ use crate::EnvVars;
 /// Longer values are truncated, so that the queues stay small.
 const MAX_VALUE_CHARS: usize = 1000;
 
-/// An alert as named text fields, which docs/alerts.md lists.
+/// An alert as named text fields, which docs/how-to/alerts.md lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event(BTreeMap<&'static str, String>);
 

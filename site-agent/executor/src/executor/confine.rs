@@ -1,5 +1,5 @@
 //! Gives a resource its cgroup before it starts, and checks that it stays there (rules C1 and C2 in
-//! docs/safety.md).
+//! docs/explanation/safety.md).
 
 use std::io;
 use std::os::unix::process::CommandExt as _;

@@ -54,7 +54,7 @@ pub(crate) fn announce_dump_end() -> io::Result<()> {
 fn load_identity() -> io::Result<CrashKernelIdentity> {
     if !Path::new(VMCORE_PATH).exists() {
         return Err(io::Error::other(
-            "not running in a crash kernel; nothing was sent; see docs/crash-dumps.md",
+            "not running in a crash kernel; nothing was sent; see docs/how-to/crash-dumps.md",
         ));
     }
     let text = KEY_FILE_PATHS.iter().find_map(|path| fs::read_to_string(path).ok());

@@ -13,7 +13,7 @@
 //! | 22- | the boot id, a space, and the node's name |
 //! | last 64 | Ed25519 signature of all bytes before it |
 //!
-//! For operators: docs/crash-dumps.md.
+//! For operators: docs/how-to/crash-dumps.md.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

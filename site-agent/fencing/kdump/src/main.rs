@@ -18,7 +18,7 @@ const EXIT_USAGE: u8 = 64;
 const HELP: &str = "\
 tierce-dump: lets the crash kernel tell the other nodes that this node has crashed
 
-tierce-site-node runs this program if agent.toml has [cluster.dump]. See docs/crash-dumps.md.
+tierce-site-node runs this program if agent.toml has [cluster.dump]. See docs/how-to/crash-dumps.md.
 
 usage: tierce-dump arm NODE ADDRESS.. -- LOADER..    reloads the crash kernel with a new key
        tierce-dump watch NODE ADDRESS.. -- LOADER..  does that again whenever another program has

@@ -14,7 +14,8 @@
 //! * `send_pill`: drives the sender. The guard drives the receiver.
 //! * [`admin`]: formats disks, lists their slots, and sends harmless messages.
 //!
-//! For operators: docs/sbd.md. Why it is safe: docs/decisions/0037-sbd-answers-in-free-octets.md.
+//! For operators: docs/how-to/sbd.md. Why it is safe:
+//! docs/decisions/0037-sbd-answers-in-free-octets.md.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn docs_list_every_cross_checked_agent() {
-        let page = include_str!("../../../../docs/fencing.md");
+        let page = include_str!("../../../../docs/how-to/fencing.md");
         let (_, part) = page.split_once("### The device must confirm it").unwrap();
         let part = part.split("\n## ").next().unwrap();
         for agent in

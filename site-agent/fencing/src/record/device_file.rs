@@ -1,4 +1,5 @@
-//! Derives a device file from the runs of an agent. docs/fence-simulator.md describes the format.
+//! Derives a device file from the runs of an agent. docs/how-to/fence-simulator.md describes the
+//! format.
 //!
 //! The responses to `status` before and after "off" give the device's labels for the power state. A
 //! request that only "off" sends is taken to be the switching command.

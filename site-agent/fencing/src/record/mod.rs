@@ -5,7 +5,7 @@
 //! `sensitive` and `redact` (pseudonyms) → `device_file` (rules, and the labels for "on" and
 //! "off").
 //!
-//! For operators: docs/fence-record.md.
+//! For operators: docs/how-to/fence-record.md.
 
 mod device_file;
 mod dialogue;
@@ -50,7 +50,7 @@ pub struct RecordingTarget {
 /// redacted in it.
 #[derive(Clone, Debug)]
 pub struct Recording {
-    /// TOML, as docs/fence-simulator.md describes it.
+    /// TOML, as docs/how-to/fence-simulator.md describes it.
     pub device_file_toml: String,
     pub replacements: Vec<Replacement>,
     /// The words that the operator should review for private data. They remain in the device file,

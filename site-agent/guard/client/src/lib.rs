@@ -55,7 +55,8 @@ pub struct GuardLinkSettings {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardTiming {
-    /// The guard takes its last resort this long before a lease deadline (W in docs/protocol.md).
+    /// The guard takes its last resort this long before a lease deadline (W in
+    /// docs/explanation/protocol.md).
     pub last_resort_margin: Duration,
     /// How long before its lease deadline a ticket's services must have finished stopping. The
     /// guard starts the stop one stop budget earlier still.

@@ -18,11 +18,11 @@ pub struct GuardRegistration {
     /// The numeric id that identifies the ticket in the guard protocol.
     pub ticket_id: u32,
     pub term: u64,
-    /// How long before the lease deadline the guard takes its last resort (W in docs/protocol.md).
-    /// Stored in whole milliseconds.
+    /// How long before the lease deadline the guard takes its last resort (W in
+    /// docs/explanation/protocol.md). Stored in whole milliseconds.
     pub watchdog_margin: Duration,
-    /// How long the ticket's services may take to stop (B in docs/protocol.md). Stored in whole
-    /// milliseconds.
+    /// How long the ticket's services may take to stop (B in docs/explanation/protocol.md). Stored
+    /// in whole milliseconds.
     pub stop_budget: Duration,
     /// An absolute path and its arguments.
     pub stop_command: Vec<String>,

@@ -43,8 +43,8 @@ impl TicketDirectory {
     }
 
     /// Returns `true` if everything under the ticket is contained and has no process (rule C3 in
-    /// docs/safety.md). Returns `false` if anything is unreadable or the lease has a different
-    /// term.
+    /// docs/explanation/safety.md). Returns `false` if anything is unreadable or the lease has a
+    /// different term.
     pub fn proves_stop(self, term: u64) -> bool {
         self.read_lease().is_some_and(|lease| lease.covers_only_enrolled_resources(term))
             && self.are_enrolled_resources_stopped()

@@ -11,12 +11,12 @@
 //! resort reports that it killed the dependents and left the node running.
 //!
 //! From the middle of the stop budget, the guard also kills the ticket's contained cgroups (rule C4
-//! in docs/safety.md).
+//! in docs/explanation/safety.md).
 //!
 //! Invariants (the property test checks them with a deliberately simple reference model):
 //! - `never-late`: after a tick at `now`, no ticket with `now ≥ D − W` is armed or stopping.
 //! - `never-early`: no stop command is run while `now < stop_at`; no reset while `now < D − W`.
-//! - `pet-in-time` (R14 in docs/protocol.md): a pet at `t` implies `t + watchdog timeout ≤ D` for
+//! - `pet-in-time` (R14 in protocol.md): a pet at `t` implies `t + watchdog timeout ≤ D` for
 //!   every armed ticket.
 //! - `extend-only`: no input moves the deadline of an armed ticket earlier.
 //! - `no-late-stop`: no arming is acknowledged while a stop command of the ticket runs.
@@ -78,8 +78,8 @@ pub struct Lease {
     /// Without a renewal, the stop command runs at this time: the deadline minus the watchdog
     /// margin and the stop budget.
     pub stop_at: BootTime,
-    /// The end of the lease (D in docs/protocol.md). None of the ticket's services may run after
-    /// it.
+    /// The end of the lease (D in docs/explanation/protocol.md). None of the ticket's services may
+    /// run after it.
     pub deadline: BootTime,
 }
 
@@ -227,7 +227,8 @@ pub struct TicketCounts {
 #[derive(Debug)]
 pub struct GuardStateMachine {
     table: TicketTable,
-    /// How long before a lease deadline the last resort is taken (W in docs/protocol.md).
+    /// How long before a lease deadline the last resort is taken (W in
+    /// docs/explanation/protocol.md).
     watchdog_margin: Duration,
     watchdog_timeout: Option<Duration>,
     shared_site_lease: Lease,
@@ -271,8 +272,8 @@ impl GuardStateMachine {
     /// nothing, if `margin` is shorter than the watchdog's timeout.
     pub fn set_watchdog_margin(&mut self, margin: Duration) -> bool {
         if self.watchdog_timeout.is_some_and(|timeout| timeout > margin) {
-            // The watchdog could fire after the lease deadline. Inequality I2 in docs/protocol.md
-            // assumes that a reset takes no longer than the margin.
+            // The watchdog could fire after the lease deadline. Inequality I2 in
+            // docs/explanation/protocol.md assumes that a reset takes no longer than the margin.
             return false;
         }
         self.watchdog_margin = margin;
@@ -544,7 +545,7 @@ impl GuardStateMachine {
             self.emit_due_effects(now);
         }
         // Pet only if the watchdog would still fire by the earliest lease deadline (R14 in
-        // docs/protocol.md).
+        // docs/explanation/protocol.md).
         if self.ticket_counts.reset_requested == 0
             && now.saturating_add(timeout) <= self.earliest_due_times.deadline
         {

@@ -1,5 +1,5 @@
 //! Escalates when a stop command has not succeeded in time: first kills the ticket's cgroups, then
-//! takes the last resort (rule C4 in docs/safety.md).
+//! takes the last resort (rule C4 in docs/explanation/safety.md).
 
 use tierce_containment::TicketDirectory;
 

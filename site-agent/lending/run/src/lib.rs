@@ -1,4 +1,5 @@
-//! `tierce run`: runs a command while its site holds a ticket (L1 to L8 in docs/protocol.md).
+//! `tierce run`: runs a command while its site holds a ticket (L1 to L8 in
+//! docs/explanation/protocol.md).
 //!
 //! It needs no privilege, and no process has to be awake when the lease ends:
 //!

@@ -129,8 +129,8 @@ pub(crate) fn inject_over_budget_stop(
     isolate_with_faulty_stop(lab, holder, StopBehavior::Delayed(OVER_BUDGET_STOP_TIME))
 }
 
-/// A stop budget that does not fit into the lease violates rule I2 of docs/protocol.md, so `tierce
-/// config check` must fail and cite that rule. Returns a note for the report.
+/// A stop budget that does not fit into the lease violates rule I2 of docs/explanation/protocol.md,
+/// so `tierce config check` must fail and cite that rule. Returns a note for the report.
 fn verify_oversized_stop_budget_is_rejected(
     lab: &TierceLab,
     site: usize,

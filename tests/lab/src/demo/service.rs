@@ -2,7 +2,8 @@
 //!
 //! `tierce-lab demo-service start|stop|monitor|meta-data` is an OCF resource agent, called through
 //! a wrapper script. It starts `serve`, a UDP server. The server reads its term from `TIERCE_TERM`
-//! (rule R18 in docs/protocol.md), so every response identifies the grant under which it was sent.
+//! (rule R18 in docs/explanation/protocol.md), so every response identifies the grant under which
+//! it was sent.
 //!
 //! `put N` gets a response once the local store has acknowledged the record. `ask N` writes nothing
 //! and gets one at once. A response is `ok N SITE TERM STARTED NOW PID`, with `CLOCK_MONOTONIC`

@@ -1,4 +1,5 @@
-//! A small replicated store, and its data driver: the complete example for docs/data-drivers.md.
+//! A small replicated store, and its data driver: the complete example for
+//! docs/how-to/data-drivers.md.
 //!
 //! The store keeps numbers. The demo and `tierce lab drill` write to it, and count what a failover
 //! loses. The store never commits beyond the offset that the driver action `limit` sets, so

@@ -37,9 +37,10 @@ struct Upstream {
 struct StoreState {
     log: Vec<LogRecord>,
     is_primary: bool,
-    /// No commit goes beyond this offset (rule D1 in docs/protocol.md).
+    /// No commit goes beyond this offset (rule D1 in docs/explanation/protocol.md).
     ceiling: u64,
-    /// Each commit waits until these sites have replicated it (rule D6 in docs/protocol.md).
+    /// Each commit waits until these sites have replicated it (rule D6 in
+    /// docs/explanation/protocol.md).
     synchronous_sites: Vec<String>,
     /// Keyed by site name.
     replicas: BTreeMap<String, ReplicaProgress>,

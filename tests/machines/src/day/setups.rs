@@ -38,7 +38,7 @@ pub(super) struct ClusterSetup {
 
 const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {
     name: "single",
-    page_paths: &["docs/tutorial.md"],
+    page_paths: &["docs/tutorials/first-failover.md"],
     service: ServiceKind::Nginx,
     ticket: "web",
     sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("london", &["london"])],
@@ -47,7 +47,7 @@ const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {
 
 const DATABASE_SETUP: ClusterSetup = ClusterSetup {
     name: "database",
-    page_paths: &["docs/postgresql.md"],
+    page_paths: &["docs/how-to/postgresql.md"],
     service: ServiceKind::Postgresql,
     ticket: "orders",
     sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("rome", &["rome"])],
@@ -59,13 +59,13 @@ pub(super) const STORE_SETUPS: &[ClusterSetup] = &[
     DATABASE_SETUP,
     ClusterSetup {
         name: "patroni",
-        page_paths: &["docs/patroni.md", "tests/machines/pages/patroni-day.md"],
+        page_paths: &["docs/how-to/patroni.md", "tests/machines/pages/patroni-day.md"],
         service: ServiceKind::Patroni,
         ..DATABASE_SETUP
     },
     ClusterSetup {
         name: "mariadb",
-        page_paths: &["docs/mariadb.md", "tests/machines/pages/mariadb-day.md"],
+        page_paths: &["docs/how-to/mariadb.md", "tests/machines/pages/mariadb-day.md"],
         service: ServiceKind::Mariadb,
         ..DATABASE_SETUP
     },
@@ -83,7 +83,7 @@ pub(super) const OPT_IN_SETUP: &str = "two-nodes";
 pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
     ClusterSetup {
         name: "nodes",
-        page_paths: &["docs/tutorial-nodes.md"],
+        page_paths: &["docs/tutorials/nodes.md"],
         sites: [
             SiteLayout::new("paris", &["p1", "p2", "p3"]),
             SiteLayout::new("london", &["l1", "l2", "l3"]),

@@ -48,7 +48,8 @@ pub fn holder_time_to_units(t: HolderTime) -> u64 {
 }
 
 /// The arguments are in clock units. The real validation would reject the model's large drift bound
-/// and zero slack, so this skips it, and asserts inequalities I1 and I2 of docs/protocol.md itself.
+/// and zero slack, so this skips it, and asserts inequalities I1 and I2 of
+/// docs/explanation/protocol.md itself.
 ///
 /// # Panics
 ///

@@ -1,6 +1,6 @@
-//! Model checking of the rules for a ticket's data (D1 to D8 in docs/protocol.md), with the real
-//! `ReplicationState` and two real `CopyManager`s. The copies are at two sites, or on two nodes of
-//! one site.
+//! Model checking of the rules for a ticket's data (D1 to D8 in docs/explanation/protocol.md), with
+//! the real `ReplicationState` and two real `CopyManager`s. The copies are at two sites, or on two
+//! nodes of one site.
 //!
 //! The other models prove that one site at a time holds the ticket, and that the old holder stops
 //! before the new one starts. This model assumes both, for sites and for the nodes of a site. A

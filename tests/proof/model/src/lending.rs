@@ -1,5 +1,5 @@
-//! Model checking of the rules for borrowers (L1, L3 and L4 in docs/protocol.md), with the real
-//! `SeatTable` and two real `BorrowedLease`s that compete for one seat.
+//! Model checking of the rules for borrowers (L1, L3 and L4 in docs/explanation/protocol.md), with
+//! the real `SeatTable` and two real `BorrowedLease`s that compete for one seat.
 //!
 //! The other models prove that no other site starts before this site's deadline or its release.
 //! The agent's clock is as fast, and the borrowers' clocks are as slow, as the drift bound allows.

@@ -7,7 +7,7 @@
 //! (EXCL), terms only grow (EPOCH), no voter promises a session that it has fenced, and no majority
 //! fences a session by timeout before its lease deadline. To rule out vacuous runs, each scope
 //! lists events that it must reach, and each `mutant` must be detected. Rule numbers such as R11
-//! refer to docs/protocol.md.
+//! refer to docs/explanation/protocol.md.
 //!
 //! These reductions keep the state space finite without hiding violations:
 //! - Instants are compared relative to each member's clock (`world`).

@@ -25,9 +25,9 @@ use tierce_model::mutant::Mutant;
 use tierce_sim::rule_tests;
 use tierce_ticket::mutants::Bug;
 
-/// The IDs of the rules and timing inequalities in docs/protocol.md, plus three containment rules
-/// (C3, C4, C6) and four of DRBD. The run fails if no mutant breaks one of them. Inequality I4 is
-/// omitted because `tierce-link` tests it.
+/// The IDs of the rules and timing inequalities in docs/explanation/protocol.md, plus three
+/// containment rules (C3, C4, C6) and four of DRBD. The run fails if no mutant breaks one of them.
+/// Inequality I4 is omitted because `tierce-link` tests it.
 const RULES_REQUIRING_MUTANTS: [&str; 51] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",

@@ -1,4 +1,4 @@
-//! Generates the table of mutation results in docs/safety.md.
+//! Generates the table of mutation results in docs/explanation/safety.md.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::AnyMutant;
 use crate::detector::MutantDetection;
 
 const TABLE_BEGIN_MARKER: &str =
-    "<!-- mutants: begin; written by tests/run mutants --page docs/safety.md -->\n";
+    "<!-- mutants: begin; written by tests/run mutants --page docs/explanation/safety.md -->\n";
 const TABLE_END_MARKER: &str = "<!-- mutants: end -->\n";
 
 /// Replaces the text between `TABLE_BEGIN_MARKER` and `TABLE_END_MARKER` in the file at `path`.

@@ -1,4 +1,5 @@
-//! Checks the replication rules D1 to D9 and O4 of docs/protocol.md under random faults.
+//! Checks the replication rules D1 to D9 and O4 of docs/explanation/protocol.md under random
+//! faults.
 //!
 //! The model checker checks these rules with a simplified ledger. Here real members commit the
 //! operations, so leaders change, commands get lost, and agents lose their state. Each site has an

@@ -397,7 +397,7 @@ impl World {
                     });
                 }
                 // Compare the members' entries only under an honest leader, because a malicious one
-                // may send each member a different log (docs/trust.md).
+                // may send each member a different log (docs/explanation/trust.md).
                 if !self.has_malicious_leader {
                     self.history_checker.record_applied_entry(
                         self.nodes[i].name.as_str(),

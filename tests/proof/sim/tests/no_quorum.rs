@@ -398,8 +398,8 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
                 run_for_random_ms(&mut w, 1..20);
                 propagate_revocation_list(&mut w, &mut informed);
             }
-            // Allow an overlap only in the case that docs/disaster.md accepts: a majority of the
-            // old members is running and has not received the revocation list.
+            // Allow an overlap only in the case that docs/how-to/disaster.md accepts: a majority of
+            // the old members is running and has not received the revocation list.
             if lost.iter().filter(|i| w.nodes[**i].is_responsive() && !informed.contains(i)).count()
                 > node_count / 2
             {

@@ -1,5 +1,5 @@
-//! Tests two machines that share one root file system (docs/early-start.md). The holder cannot
-//! unmount it, so only a reset of the machine frees the ticket safely.
+//! Tests two machines that share one root file system (docs/how-to/early-start.md). The holder
+//! cannot unmount it, so only a reset of the machine frees the ticket safely.
 
 use tierce_sim::node::StopDuration;
 use tierce_sim::{World, log_tail, member_name, ticket_name};

@@ -147,7 +147,7 @@ impl GuestPair {
             .kernel_arg("root=/dev/vdb ro nohibernate net.ifnames=0 systemd.show_status=0 panic=")
     }
 
-    /// Performs the first boot as in docs/early-start.md. On return, paris has mounted root.
+    /// Performs the first boot as in docs/how-to/early-start.md. On return, paris has mounted root.
     pub(super) fn first_boot_and_grant_root(&self) -> [Guest; 2] {
         let untouched = fs::read(self.root_image_path()).unwrap();
         let [paris, rome] = [self.boot(0, "rd.tierce.timeout=1"), self.boot(1, "")];

@@ -378,7 +378,7 @@ fn assess_required_protocols(protocols: &[ProtocolStatus], prefix: IpNet) -> Pre
             return PreflightAssessment::bad(
                 PreflightCheck::Configuration,
                 message,
-                "add the required lines (see docs/switchover.md)",
+                "add the required lines (see docs/how-to/switchover.md)",
             );
         }
     }
@@ -440,17 +440,17 @@ fn assess_export_policy(
         _ if is_withheld => PreflightAssessment::bad(
             PreflightCheck::ExportPolicy,
             format!("the filter of {name} rejects the route or strips its metric"),
-            "add the required export filter (see docs/switchover.md)",
+            "add the required export filter (see docs/how-to/switchover.md)",
         ),
         Some("REJECT") => PreflightAssessment::bad(
             PreflightCheck::ExportPolicy,
             format!("{name} exports no routes"),
-            "add the required export filter (see docs/switchover.md)",
+            "add the required export filter (see docs/how-to/switchover.md)",
         ),
         Some("ACCEPT") => PreflightAssessment::bad(
             PreflightCheck::Metric,
             format!("{name} exports all routes unchanged, without the term as their metric"),
-            "add the required export filter (see docs/switchover.md)",
+            "add the required export filter (see docs/how-to/switchover.md)",
         ),
         _ => {
             let message = format!(

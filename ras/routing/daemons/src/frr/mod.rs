@@ -431,7 +431,7 @@ fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
         return PreflightAssessment::bad(
             PreflightCheck::ExportPolicy,
             format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
-            "add the required lines (see docs/switchover.md)",
+            "add the required lines (see docs/how-to/switchover.md)",
         );
     }
     let message =
@@ -450,7 +450,7 @@ fn assess_redistribution(
         None => PreflightAssessment::bad(
             PreflightCheck::Configuration,
             format!("ospfd redistributes no connected routes by route map {map}"),
-            "add the required lines (see docs/switchover.md)",
+            "add the required lines (see docs/how-to/switchover.md)",
         ),
     }
 }

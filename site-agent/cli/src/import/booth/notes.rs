@@ -210,7 +210,7 @@ impl BoothImport<'_> {
             };
             let message = format!(
                 "there is none, so nothing fails over by itself; {cut}; when a site is lost: {} \
-                 (docs/two-sites.md)",
+                 (docs/how-to/two-sites.md)",
                 Tierce::TicketsGrantForce(&"TICKET", &"SITE")
             );
             add_note("arbitrator", warning_explanation(message));

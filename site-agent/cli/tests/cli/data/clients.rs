@@ -1,5 +1,5 @@
-//! Tests that the client set-ups of docs/clients.md find the new primary. The clients run on the
-//! arbitrator's machine.
+//! Tests that the client set-ups of docs/how-to/clients.md find the new primary. The clients run on
+//! the arbitrator's machine.
 
 use std::fs;
 use std::process::Command;
@@ -12,11 +12,11 @@ use tierce_rig::tierce::ARBITRATOR;
 
 use super::ReplicationScenario;
 
-const CLIENTS_DOC: &str = include_str!("../../../../../docs/clients.md");
+const CLIENTS_DOC: &str = include_str!("../../../../../docs/how-to/clients.md");
 const CLIENTS_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/data/clients.sh");
 
-/// Returns the first code block in `language` from docs/clients.md, with its example addresses
-/// replaced by those of the test machines.
+/// Returns the first code block in `language` from docs/how-to/clients.md, with its example
+/// addresses replaced by those of the test machines.
 fn doc_code_block(language: &str, first_site: usize) -> String {
     let (_, rest) = CLIENTS_DOC.split_once(&format!("```{language}\n")).unwrap();
     let addresses = [("10.0.0.53", ARBITRATOR), ("10.0.0.1", first_site), ("10.0.0.2", ROME)];

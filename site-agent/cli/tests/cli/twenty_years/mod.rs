@@ -201,7 +201,7 @@ impl Run {
         }
     }
 
-    /// Follows docs/site.md. The oldest node has the authority at first.
+    /// Follows docs/how-to/site.md. The oldest node has the authority at first.
     fn replace_node(&mut self) {
         let (session, old) = (session_of(&self.settle(), ROME), self.machines.nodes().remove(0));
         let had_authority = self.authority_machine() == old;

@@ -1,4 +1,4 @@
-//! Stores a CIB as entries of an LDAP directory. docs/ldap.md describes this for operators.
+//! Stores a CIB as entries of an LDAP directory. docs/how-to/ldap.md describes this for operators.
 //!
 //! LDAP updates are atomic only per entry. Each resource, constraint and node is therefore an entry
 //! named after the digest of its text. The site's entry holds the *frame*: the rest of the CIB,

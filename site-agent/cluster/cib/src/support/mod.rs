@@ -2,7 +2,7 @@
 //!
 //! The scheduler understands more than a live site runs, such as remote nodes and bundles. `table`
 //! classifies each part of the schema and each option. A push, `verify`, the import of a CIB and
-//! docs/cib-support.md all use that table.
+//! docs/reference/cib-support.md all use that table.
 
 mod table;
 
@@ -239,7 +239,8 @@ impl<'a> Search<'a> {
             Support::NoEffect => (format!("{feature} has no effect on Tierce's own nodes"), ""),
             Support::Refused => (
                 format!("Tierce's own nodes do not carry out {feature}"),
-                "remove it, or keep Pacemaker and run Tierce beside it: docs/cib-support.md",
+                "remove it, or keep Pacemaker and run Tierce beside it: \
+                 docs/reference/cib-support.md",
             ),
         };
         let problem = Problem::new(at, format!("{message}: {}", row.remark), hint);
@@ -258,7 +259,8 @@ mod page {
 
     use super::{InactiveValue, Scope, Support, table};
 
-    const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/cib-support.md");
+    const PAGE_PATH: &str =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/cib-support.md");
     const PAGE_PREFACE: &str = include_str!("page_preface.txt");
 
     fn render_page() -> String {

@@ -7,8 +7,8 @@
 //!
 //! Stopping the resources of a lost ticket, called the ticket's *release*, never waits for
 //! unrelated work. Pacemaker acts on a lost ticket only when all running operations have ended.
-//! Here the release starts at once, in parallel to whatever is running (docs/scheduler.md, "When a
-//! ticket is lost").
+//! Here the release starts at once, in parallel to whatever is running
+//! (docs/explanation/scheduler.md, "When a ticket is lost").
 //!
 //! | module | what it does |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Runs the alert agents of the CIB with Pacemaker's environment. See docs/alerts.md.
+//! Runs the alert agents of the CIB with Pacemaker's environment. See docs/how-to/alerts.md.
 //!
 //! `agents` parses `<alerts>`, and `event` builds the variables of each kind of event. This module
 //! detects the changes. Every node reports membership and fencing events, and changes of its own

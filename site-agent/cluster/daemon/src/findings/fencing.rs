@@ -153,7 +153,8 @@ impl FindingCollector<'_> {
             self.findings.push(Finding::site_fault(
                 format!("a fencing may destroy a crash dump, because of node {node}: {reason}"),
                 remedy!(
-                    "on {node}: kdump-config status (package kdump-tools); see docs/crash-dumps.md"
+                    "on {node}: kdump-config status (package kdump-tools); see \
+                     docs/how-to/crash-dumps.md"
                 ),
             ));
         }

@@ -1,4 +1,5 @@
-//! Manages this site's copies of the tickets' data (rules D1 to D9 in docs/protocol.md).
+//! Manages this site's copies of the tickets' data (rules D1 to D9 in
+//! docs/explanation/protocol.md).
 //!
 //! - This module writes the configured `max-loss` and list of copies to the ledger.
 //! - `task` manages one copy, by executing the steps that `CopyManager` chooses.

@@ -1,4 +1,4 @@
-//! The decisions of the DRBD driver, by the rules B1 to B6 of docs/drbd.md.
+//! The decisions of the DRBD driver, by the rules B1 to B6 of docs/how-to/drbd.md.
 //!
 //! DRBD has no log. A small last volume of the resource carries a [`Stamp`] instead, which is
 //! replicated with the data. `tests/proof/sim/src/rule_tests/drbd.rs` has the tables for the rules.

@@ -1,4 +1,4 @@
-//! Rehearses docs/disaster.md, from the loss of two members to a rebuilt cluster.
+//! Rehearses docs/how-to/disaster.md, from the loss of two members to a rebuilt cluster.
 
 use std::time::Duration;
 

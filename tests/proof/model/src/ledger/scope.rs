@@ -398,6 +398,6 @@ impl Scope {
     }
 }
 
-/// Required by rule R11 in docs/protocol.md. The model advances the leader's clock by this much
-/// when a change comes too soon.
+/// Required by rule R11 in docs/explanation/protocol.md. The model advances the leader's clock by
+/// this much when a change comes too soon.
 pub const MIN_VOTER_CHANGE_INTERVAL: Duration = Duration::from_secs(10);

@@ -35,7 +35,7 @@ const WEB_TICKET: TicketId = TicketId(1);
 pub struct RuleTest {
     /// The key by which `tests/proof/mutants` assigns mutants to this test.
     pub name: &'static str,
-    /// Usually a rule number from docs/protocol.md, such as "R5b".
+    /// Usually a rule number from docs/explanation/protocol.md, such as "R5b".
     pub rule_id: &'static str,
     /// Panics if the rule is violated.
     pub run: fn(),

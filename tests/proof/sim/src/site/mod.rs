@@ -14,7 +14,7 @@
 //! - RECOVERY: services that can stop run again after the faults.
 //!
 //! Each run picks a last resort for the guard, and injects only the faults that this last resort
-//! covers according to docs/safety.md.
+//! covers according to docs/explanation/safety.md.
 
 mod agent;
 mod executor;

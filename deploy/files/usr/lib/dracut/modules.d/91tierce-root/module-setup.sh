@@ -1,6 +1,6 @@
 #!/bin/bash
 # Lets the initramfs mount root only with a ticket, if /etc/tierce/early-start exists.
-# See /usr/share/doc/tierce/early-start.md.
+# See /usr/share/doc/tierce/how-to/early-start.md.
 # shellcheck disable=SC2154 # dracut's variables
 
 check() {

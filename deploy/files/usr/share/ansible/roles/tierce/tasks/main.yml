@@ -11,7 +11,7 @@
           - tierce_founder in tierce__sites
           - tierce_grants.values() is subset(tierce__sites)
           - tierce_config is not search('(?m)^\s*(pki|data|node)\s*=\s*[\x22\x27]')
-        fail_msg: Correct the variable in this assertion. See /usr/share/doc/tierce/ansible.md.
+        fail_msg: Correct the variable in this assertion. See /usr/share/doc/tierce/how-to/ansible.md.
 
     - name: Install the package
       ansible.builtin.apt:

@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tierce_rig::ChildProcess;
 use tierce_rig::builder::free_loopback_addresses;
+use tierce_tests::wait::{ok_if, wait_for};
 
 use crate::agent::cluster::{AgentCluster, SITES, has_root_and_dummy_agent};
 use crate::agent::requests::{
@@ -76,6 +78,10 @@ fn clone_is_named_and_never_replaces_the_original() {
     assert!(str_field(&refusal, "error").contains("clone of paris"), "{refusal}");
     cluster.start_agent(paris);
     wait_for_status(&cluster, paris, "the original is back", is_cluster_formed);
-    expect_reply(&cluster, paris, &move_request(paris), "done");
+    // The status may still show the old session, and a move is refused until the new one is open.
+    wait_for("the move back", Duration::from_mins(1), || {
+        let reply = cluster.control_request(paris, &move_request(paris));
+        ok_if(reply, |reply| str_field(reply, "reply") == "done")
+    });
     assert!(!cluster.resource_runs_at("clone"));
 }

@@ -18,6 +18,7 @@ use tierce_link::{RequestError, Role};
 use tierce_rig::FakeWallClock;
 use tierce_tests::random::Random;
 use tierce_tests::skip::{INSTALL_PACKAGES_REMEDY, require_or_skip};
+use tierce_tests::wait::ok_if;
 
 use self::machines::{ARBITRATOR, Machines, ROME};
 
@@ -216,8 +217,10 @@ impl Run {
         // One node misses the removal, and must still find its way back into the ring.
         self.machines.stop(&nodes[2..]);
         self.machines.run_until_success(&nodes[0], &["nodes", "remove", &old, "--yes"]);
-        let history = self.machines.run(ROME, &["tickets", "history"]).assert_success().stdout;
-        assert!(history.contains("paris has a new signing key"), "{history}");
+        self.machines.wait_for("the history of rome has the new signing key", || {
+            let history = self.machines.run(ROME, &["tickets", "history"]).assert_success().stdout;
+            ok_if(history, |history| history.contains("paris has a new signing key"))
+        });
         self.machines.start(&nodes[2]);
         let ring_key = |node: &str| fs::read(self.machines.path(node, "data/site.key")).unwrap();
         self.machines.wait_for("all nodes have the ring's new key", || {

@@ -5,40 +5,115 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use crate::language::heading_anchor;
+
 fn docs_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the root").join("docs")
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("docs").canonicalize().expect("docs")
 }
 
 fn read_file(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// Returns link targets without their anchors. External URLs are skipped.
-fn local_links(page: &str) -> Vec<&str> {
-    let targets =
-        page.match_indices("](").filter_map(|(offset, _)| page[offset + 2..].split(')').next());
-    targets
-        .map(|link| link.split('#').next().unwrap_or_default())
-        .filter(|link| !link.is_empty() && !link.contains("://") && !link.contains(' '))
-        .collect()
+/// Returns the canonical paths of the Markdown files in `dir` and below it.
+fn find_pages(dir: &Path) -> Vec<PathBuf> {
+    let mut pages = Vec::new();
+    for entry in std::fs::read_dir(dir).expect("a folder") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            pages.extend(find_pages(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path.canonicalize().expect("a page"));
+        }
+    }
+    pages
+}
+
+fn strip_code_blocks(page: &str) -> String {
+    let mut in_block = false;
+    let prose = page.split_inclusive('\n').filter(|line| {
+        let is_fence = line.trim_start().starts_with("```");
+        in_block ^= is_fence;
+        !in_block && !is_fence
+    });
+    prose.collect()
+}
+
+/// Returns the targets of links and images, with their anchors. External URLs are skipped.
+fn local_links(page: &str) -> Vec<String> {
+    let prose = strip_code_blocks(page);
+    let targets = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    targets.filter(|link| !link.contains("://")).map(|link| link.trim().to_owned()).collect()
+}
+
+#[derive(Debug, PartialEq)]
+enum LinkError {
+    MissingFile,
+    MissingHeading,
+    /// The target exists, but mdBook makes no page of it.
+    OutsideBook,
+}
+
+/// `page` is the canonical path of the file that has the link.
+fn check_link(page: &Path, link: &str) -> Result<(), LinkError> {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+    let target = target.canonicalize().map_err(|_| LinkError::MissingFile)?;
+    let book = docs_dir();
+    let is_in_book =
+        target.starts_with(&book) && target.is_file() && !target.ends_with("SUMMARY.md");
+    if page.starts_with(&book) && !is_in_book {
+        return Err(LinkError::OutsideBook);
+    }
+    let is_target = |line: &str| line.starts_with('#') && heading_anchor(line) == anchor;
+    if anchor.is_empty() || strip_code_blocks(&read_file(&target)).lines().any(is_target) {
+        Ok(())
+    } else {
+        Err(LinkError::MissingHeading)
+    }
 }
 
 #[test]
-fn every_page_is_in_summary_and_no_link_is_broken() {
-    let summary = read_file(&docs_dir().join("SUMMARY.md"));
-    for entry in std::fs::read_dir(docs_dir()).expect("docs").flatten() {
-        let path = entry.path();
-        if path.extension().is_none_or(|extension| extension != "md") {
-            continue;
+fn summary_lists_every_page_once() {
+    let summary = docs_dir().join("SUMMARY.md");
+    let listed: Vec<_> =
+        local_links(&read_file(&summary)).iter().map(|link| docs_dir().join(link)).collect();
+    let mut pages = find_pages(&docs_dir());
+    assert!(pages.len() > 100, "found only {} pages", pages.len());
+    pages.retain(|page| *page != summary && listed.iter().filter(|p| *p == page).count() != 1);
+    assert!(pages.is_empty(), "docs/SUMMARY.md must list each of these once: {pages:#?}");
+}
+
+#[test]
+fn no_link_or_anchor_is_broken() {
+    let mut pages = find_pages(&docs_dir());
+    pages.extend(find_pages(&docs_dir().with_file_name(".github")));
+    pages.push(docs_dir().with_file_name("README.md"));
+    let mut broken = Vec::new();
+    for page in pages {
+        // In the table of contents, a link without a target is a topic.
+        let is_topic = |link: &str| link.is_empty() && page.ends_with("SUMMARY.md");
+        for link in local_links(&read_file(&page)).iter().filter(|link| !is_topic(link)) {
+            if let Err(error) = check_link(&page, link) {
+                broken.push(format!("{}: {link}: {error:?}", page.display()));
+            }
         }
-        let name = entry.file_name().into_string().expect("a name");
-        assert!(
-            name == "SUMMARY.md" || local_links(&summary).contains(&name.as_str()),
-            "{name} is not in docs/SUMMARY.md"
-        );
-        for link in local_links(&read_file(&path)) {
-            assert!(docs_dir().join(link).exists(), "{name} leads to {link}, which is not there");
-        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn link_check_finds_each_kind_of_broken_link() {
+    assert_eq!(local_links("[a](b#c) ![d](\n e)\n```\n[f](g)\n```\n[h](https://i)"), ["b#c", "e"]);
+    let page = docs_dir().join("tutorials/first-failover.md");
+    for (link, expected) in [
+        ("../style.md#prose", Ok(())),
+        ("style.md", Err(LinkError::MissingFile)),
+        // The page has this only as a comment in a code block.
+        ("#at-paris", Err(LinkError::MissingHeading)),
+        ("../../README.md", Err(LinkError::OutsideBook)),
+    ] {
+        assert_eq!(check_link(&page, link), expected, "{link}");
     }
 }
 

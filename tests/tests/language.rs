@@ -104,7 +104,7 @@ fn code_and_pages_fit_into_100_columns() {
     assert!(found.is_empty(), "{found:#?}");
 }
 
-fn heading_anchor(heading: &str) -> String {
+pub(crate) fn heading_anchor(heading: &str) -> String {
     let kept = heading.trim_start_matches(['#', ' ']).chars();
     let kept = kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")

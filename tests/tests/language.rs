@@ -117,7 +117,7 @@ fn referenced_files_and_headings_exist() {
     let (files, sources) = (tracked_files(&["*.rs", "*.md"]), read_tracked_sources());
     let exists = |word: &str| {
         let (path, heading) = word.split_once('#').unwrap_or((word, ""));
-        let path = format!("/{}", path.trim_start_matches(['.', '/']));
+        let path = format!("/{}", path.trim_start_matches("./").trim_start_matches("../"));
         let mut found = files.iter().filter(|file| format!("/{file}").ends_with(&path));
         found.any(|file| {
             let text = || std::fs::read_to_string(repo_root().join(file)).unwrap_or_default();

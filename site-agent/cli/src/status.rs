@@ -6,9 +6,10 @@ use std::io::IsTerminal as _;
 use std::time::SystemTime;
 
 use clap::Args;
-use tierce_api::control::{CopyState, CopyView, Health, MemberView, Role, StatusView, TicketView};
+use tierce_api::control::{Health, MemberView, Role, StatusView, TicketView};
 use tierce_api::finding::Finding;
 use tierce_api::headroom::HeadroomView;
+use tierce_output::overview::tone_for_copy_state;
 
 use crate::CliContext;
 use crate::client::Client;
@@ -277,20 +278,6 @@ pub(crate) fn copies_table(tickets: &[TicketView]) -> Table {
         ]);
     }
     table
-}
-
-pub(crate) fn tone_for_copy_state(state: CopyState) -> Tone {
-    match state {
-        CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Tone::Good,
-        CopyState::Diverged => Tone::Bad,
-        _ => Tone::Warn,
-    }
-}
-
-/// The DETAIL and loss columns of `copies_table` on one line, for views without columns.
-pub(crate) fn format_copy_detail(copy: &CopyView) -> String {
-    let loss = copy.failover_loss().map(|loss| format!("; a failover loses {loss}"));
-    format!("{}{}", copy.detail, loss.unwrap_or_default())
 }
 
 /// Lists the protection layers on this machine. Tickets with the same layers share a line.

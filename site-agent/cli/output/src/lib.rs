@@ -13,6 +13,7 @@
 //! | `failure`, `codes` | errors and exit codes |
 //! | `out`, `table`, `format`, `yaml` | output formatting |
 //! | `html` | the frame, the style sheet and the timeline of all web pages |
+//! | `overview` | the nodes, copies, routes, names and headroom in screens and reports |
 //! | `limits` | timeouts and progress intervals |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
@@ -28,6 +29,7 @@ pub mod lab;
 pub mod lab_run;
 pub mod limits;
 pub mod out;
+pub mod overview;
 pub mod table;
 mod yaml;
 

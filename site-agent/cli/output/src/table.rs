@@ -1,6 +1,6 @@
 //! Aligned text tables. Empty columns are omitted, and colour does not affect column widths.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tierce_api::check::{Check, Grade};
 use tierce_api::control::{Health, TicketState};
 
@@ -8,7 +8,7 @@ use crate::format::escape_controls;
 
 /// The severity colour of a text. The colour is only a hint, and must never be the sole carrier of
 /// a meaning.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tone {
     #[default]

@@ -3,9 +3,10 @@
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use serde::Serialize;
 use tierce_config::Config;
+use tierce_output::overview::DnsRow;
 use tokio::time::Instant;
 
 use super::limits::DNS_REFRESH_INTERVAL;
@@ -15,20 +16,6 @@ use crate::dns::{TicketDnsName, describe_sync_with_primary, query_authoritative_
 use crate::failure::Failure;
 use crate::limits::DEFAULT_DNS_TIMEOUT;
 use crate::local::default_config_path;
-use crate::table::Tone;
-
-/// The records that one authoritative server returns for a ticket's name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct DnsRow {
-    pub(crate) ticket: String,
-    pub(crate) name: String,
-    pub(crate) server: String,
-    pub(crate) site: Option<String>,
-    pub(crate) term: Option<u64>,
-    pub(crate) addresses: Vec<String>,
-    pub(crate) grade: Tone,
-    pub(crate) state: String,
-}
 
 #[derive(Debug, Default)]
 struct CachedRows {
@@ -79,9 +66,19 @@ impl DnsCache {
     }
 
     pub(super) async fn refresh(&self) {
+        let rows = self.query_rows(None, DEFAULT_DNS_TIMEOUT).await;
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        (cached.queried_at, cached.rows) = (Some(Instant::now()), rows);
+    }
+
+    /// Queries the names of `ticket`, or all names. `timeout` applies to each name.
+    pub(super) async fn query_rows(&self, ticket: Option<&str>, timeout: Duration) -> Vec<DnsRow> {
         let mut rows = Vec::new();
         for name in self.names.iter() {
-            let responses = query_authoritative_servers(name, DEFAULT_DNS_TIMEOUT).await;
+            if ticket.is_some_and(|ticket| ticket != name.ticket) {
+                continue;
+            }
+            let responses = query_authoritative_servers(name, timeout).await;
             let primary = responses.first().and_then(|(_, served)| served.as_ref().ok());
             for (server, served) in &responses {
                 let (state, grade) = describe_sync_with_primary(&name.settings, served, primary);
@@ -100,7 +97,6 @@ impl DnsCache {
                 });
             }
         }
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        (cached.queried_at, cached.rows) = (Some(Instant::now()), rows);
+        rows
     }
 }

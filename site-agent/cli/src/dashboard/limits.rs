@@ -21,3 +21,5 @@ pub(super) const MAX_FETCHED_DECISIONS: u32 = 2_000;
 pub(super) const DNS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Beyond this count, the oldest recorded overlap is dropped.
 pub(super) const MAX_RECORDED_OVERLAPS: usize = 100;
+/// A drill's report waits this long for the servers of each name.
+pub(super) const REPORT_DNS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -29,6 +29,6 @@ mod view;
 
 pub(crate) use self::lanes::TimeWindow;
 pub(crate) use self::limits::POLL_INTERVAL;
-pub(crate) use self::poller::{DashboardArgs, DashboardPoller};
+pub(crate) use self::poller::{DashboardArgs, DashboardPoller, fetch_overview};
 pub(crate) use self::selection::{SortKey, TicketSelection};
 pub(crate) use self::view::{Dashboard, MemberRow, Staleness, TicketRow};

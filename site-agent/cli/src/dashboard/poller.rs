@@ -15,6 +15,7 @@ use tierce_cluster::NodeState;
 use tierce_cluster::control::call_node_async;
 use tierce_cluster::request::{GetMembership, GetState};
 use tierce_cluster::view::MembershipView;
+use tierce_output::overview::ClusterOverview;
 use tierce_remedy::remedy;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use super::dns_cache::DnsCache;
 use super::limits::{
     LOCAL_AGENT_QUERY_TIMEOUT, MAX_FETCHED_DECISIONS, OPTIONAL_SOURCE_TIMEOUT, POLL_RESULT_TTL,
+    REPORT_DNS_TIMEOUT,
 };
 use super::overlap::OverlapDetector;
 use super::view::{Dashboard, PollSnapshot, unix_ms};
@@ -33,7 +35,7 @@ use crate::failure::Failure;
 use crate::local;
 
 /// Other sources to query besides the local agent.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct DashboardArgs {
     /// Also query another site's agent at this control socket, to detect a service that runs at two
     /// sites. May be repeated.
@@ -43,6 +45,31 @@ pub(crate) struct DashboardArgs {
     /// belongs to the agent that is queried].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
+}
+
+/// Queries the cluster once, for a drill's report about `ticket` or about all tickets. Returns
+/// `None` if the agent does not respond.
+pub(crate) fn fetch_overview(ctx: &CliContext, ticket: Option<&str>) -> Option<ClusterOverview> {
+    let poller = DashboardPoller::new(ctx, &DashboardArgs::default()).ok()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let (status, (ring, node), dns_rows) = runtime.block_on(async {
+        tokio::join!(
+            fetch_status(&poller.agent_socket, false, poller.agent_timeout),
+            poller.query_local_node(),
+            poller.dns_cache.query_rows(ticket, REPORT_DNS_TIMEOUT),
+        )
+    });
+    let mut status = *status.ok()?;
+    status.tickets.retain(|view| ticket.is_none_or(|name| name == view.name));
+    let snapshot = PollSnapshot {
+        received_at_ms: unix_ms(SystemTime::now()),
+        status,
+        ring,
+        active_node: node.and_then(|node| node.active_agent_node),
+        dns_rows,
+        ..PollSnapshot::default()
+    };
+    Some(snapshot.to_overview())
 }
 
 #[derive(Default)]

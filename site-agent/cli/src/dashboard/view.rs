@@ -9,14 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::Serialize;
 use tierce_api::check::Check;
 use tierce_api::control::{
-    API_VERSION, AlarmView, DecisionView, ErrorView, Health, MemberView, Role, RoutePeer,
-    SiteState, StatusView, TicketView,
+    API_VERSION, AlarmView, DecisionView, ErrorView, Health, MemberView, Role, SiteState,
+    StatusView, TicketView,
 };
 use tierce_api::headroom::HeadroomView;
 use tierce_cluster::view::MembershipView;
+use tierce_output::overview::{ClusterOverview, DnsRow, NodeRow, RouteRow, SiteNodes};
 use tierce_remedy::{Remedy, Tierce};
 
-use super::dns_cache::DnsRow;
 use super::lanes::{HolderPeriod, holder_periods, parse_unix_ms};
 use super::limits::DATA_STALE_AFTER;
 use super::overlap::Overlap;
@@ -39,6 +39,33 @@ pub(crate) struct PollSnapshot {
     pub(crate) overlaps: Vec<Overlap>,
     /// The socket paths of the `--observer` agents that did not respond.
     pub(crate) unreachable_observers: Vec<String>,
+}
+
+impl PollSnapshot {
+    pub(super) fn to_overview(&self) -> ClusterOverview {
+        let nodes = self.ring.as_ref().map(|ring| {
+            let members = ring.nodes.iter().map(|node| {
+                let is_active = self.active_node.as_ref() == Some(&node.name);
+                let (grade, state) = match &node.absence_reason {
+                    None if is_active => (Tone::Good, "in the ring, acts for the site"),
+                    None => (Tone::Good, "in the ring"),
+                    Some(reason) => (Tone::Bad, reason.as_str()),
+                };
+                NodeRow { name: node.name.clone(), grade, state: state.to_owned() }
+            });
+            SiteNodes {
+                quorate: ring.quorate,
+                quorum_reason: ring.quorum_reason.clone(),
+                members: members.collect(),
+            }
+        });
+        let received_at = UNIX_EPOCH + Duration::from_millis(self.received_at_ms);
+        ClusterOverview {
+            nodes,
+            names: self.dns_rows.clone(),
+            ..ClusterOverview::from_status(&self.status, received_at)
+        }
+    }
 }
 
 /// The model that `tierce top` and `tierce web` render.
@@ -75,6 +102,9 @@ pub(crate) struct Dashboard {
     pub(crate) ring: Option<MembershipView>,
     #[serde(rename = "acting")]
     pub(crate) active_node: Option<String>,
+    /// The JSON has the same facts in other fields.
+    #[serde(skip)]
+    pub(crate) overview: ClusterOverview,
     /// The newest first.
     pub(crate) drills: Vec<PassedDrill>,
     pub(crate) alarms: Vec<AlarmView>,
@@ -107,19 +137,6 @@ pub(crate) struct TicketRow {
     #[serde(rename = "bars")]
     pub(crate) holder_periods: Vec<HolderPeriod>,
     pub(crate) overlaps: Vec<Overlap>,
-}
-
-/// The state of one route at one of the routers to which it is announced.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct RouteRow {
-    pub(crate) ticket: String,
-    pub(crate) prefix: String,
-    #[serde(rename = "by")]
-    pub(crate) announced_by: String,
-    pub(crate) router: String,
-    pub(crate) metric: Option<u32>,
-    pub(crate) grade: Tone,
-    pub(crate) state: String,
 }
 
 /// The latest passed drill of a ticket.
@@ -175,6 +192,7 @@ pub(crate) struct Staleness {
 
 impl Dashboard {
     pub(crate) fn from_snapshot(snapshot: PollSnapshot) -> Self {
+        let overview = snapshot.to_overview();
         let status = snapshot.status;
         let headline = format!("{}: {}", status.health, status.reason);
         let drills = passed_drills(&status.tickets);
@@ -211,7 +229,11 @@ impl Dashboard {
             raised_at: String::new(),
             text: format!("{}: {}; next: {}", f.severity.word(), f.text, f.remedy),
         });
-        let mut alarms: Vec<AlarmView> = more.chain(status.alarms).collect();
+        let warnings = status.warnings.iter().map(|warning| AlarmView {
+            raised_at: String::new(),
+            text: format!("warning: {}; next: {}", warning.text, warning.remedy),
+        });
+        let mut alarms: Vec<AlarmView> = more.chain(warnings).chain(status.alarms).collect();
         alarms.extend(route_alarms(&tickets));
         alarms.extend(snapshot.unreachable_observers.iter().map(|socket| AlarmView {
             raised_at: String::new(),
@@ -231,7 +253,8 @@ impl Dashboard {
             worst_takeover_ms: status.worst_takeover_ms,
             sites,
             ticket_counts: states,
-            routes: tickets.iter().flat_map(|t| route_rows(&t.view)).collect(),
+            routes: overview.routes.clone(),
+            overview,
             tickets,
             dns_rows: snapshot.dns_rows,
             ring: snapshot.ring,
@@ -324,24 +347,6 @@ fn build_member_row(member: &MemberView, status: &StatusView) -> MemberRow {
         promise_left_ms: member.promise_left_ms,
         headroom: member.headroom.clone(),
     }
-}
-
-fn route_rows(t: &TicketView) -> Vec<RouteRow> {
-    let row = |prefix: &str, by: &str, peer: &RoutePeer| RouteRow {
-        ticket: t.name.clone(),
-        prefix: prefix.to_owned(),
-        announced_by: by.to_owned(),
-        router: peer.name.clone(),
-        metric: peer.metric,
-        grade: if peer.up { Tone::Good } else { Tone::Bad },
-        state: peer.state.clone(),
-    };
-    let rows_for_route = |route: &tierce_api::control::RouteView| -> Vec<RouteRow> {
-        let placeholder = RoutePeer { state: "no router".to_owned(), ..RoutePeer::default() };
-        let peers = if route.peers.is_empty() { vec![placeholder] } else { route.peers.clone() };
-        peers.iter().map(|peer| row(&route.prefix, &route.announcer, peer)).collect()
-    };
-    t.routes.iter().flat_map(rows_for_route).collect()
 }
 
 /// Returns one alarm for each failed route check, since these can break a failover.

@@ -11,6 +11,7 @@ use super::spec::DrillSpec;
 use super::{OutputFileOptions, print_report, save_report};
 use crate::CliContext;
 use crate::codes::{self, Exit};
+use crate::dashboard::fetch_overview;
 use crate::evidence::report::{DRILL_REPORT_KIND, Report, SiteLossForecast, Verdict};
 use crate::evidence::timeline::{Timeline, TimelineOutput};
 use crate::failure::Failure;
@@ -52,6 +53,7 @@ pub(super) fn run_plan_drill(
     report.rerun_command = Tierce::DrillRun(&"plan").into();
     drill.expectations().evaluate_into_report(&mut report);
     report.record_end_of_run(&timeline);
+    report.cluster = fetch_overview(ctx, drill.ticket.as_deref());
     save_report(&report, output.report_dir.as_deref())?;
     print_report(ctx, &report, output.report_dir.as_deref())?;
     Ok(if report.passed() { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })

@@ -26,6 +26,7 @@ use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::confirm;
+use crate::dashboard::fetch_overview;
 use crate::evidence::phase::{OutagePrediction, known_start_duration, typical_outage};
 use crate::evidence::report::{DRILL_REPORT_KIND, DrillScope, Report, Verdict};
 use crate::evidence::text;
@@ -218,6 +219,7 @@ pub(super) fn run_live_ticket_drill(
         record_pass_in_cluster(ctx, drill.ticket(), home, &timeline);
     }
     report.record_end_of_run(&timeline);
+    report.cluster = fetch_overview(ctx, Some(drill.ticket()));
     save_report(&report, options.report_dir.as_deref())?;
     print_report(ctx, &report, options.report_dir.as_deref())?;
     Ok(match outcome {
@@ -322,6 +324,7 @@ pub(super) fn report_refused_drill(
     report.verdict = Verdict::Refused;
     report.summary = format!("{}; next: {}", failure.view.error, failure.view.safer_alternative);
     report.record_end_of_run(timeline);
+    report.cluster = fetch_overview(ctx, Some(drill.ticket()));
     save_report(&report, options.report_dir.as_deref())?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&report)?;

@@ -7,13 +7,13 @@ use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Borders, Paragraph};
+use tierce_output::overview::{format_copy_detail, tone_for_copy_state};
 use tierce_remedy::Tierce;
 
 use super::draw::{Theme, format_panel_tab_bar};
 use super::screen::Panel;
 use crate::dashboard::{Dashboard, TicketRow, TimeWindow};
 use crate::format::{escape_controls, format_rfc3339_with_age, format_time_with_age};
-use crate::status::{format_copy_detail, tone_for_copy_state};
 use crate::table::Tone;
 
 /// In characters. Longer ticket names are truncated beside their timeline.
@@ -187,22 +187,16 @@ fn lines_or_placeholder(
 }
 
 fn node_lines(dashboard: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
-    let Some(ring) = &dashboard.ring else {
+    let Some(ring) = &dashboard.overview.nodes else {
         return vec![Line::from("this site has no nodes of its own, or none answers here")];
     };
     let (grade, label) =
         if ring.quorate { (Tone::Good, "quorate") } else { (Tone::Bad, "without quorum") };
     let reason = Span::raw(format!(": {}", escape_controls(&ring.quorum_reason)));
     let mut lines = vec![Line::from(vec![theme.status_badge(grade, label), reason])];
-    for node in &ring.nodes {
-        let is_active = dashboard.active_node.as_ref() == Some(&node.name);
-        let (grade, label) = match &node.absence_reason {
-            None if is_active => (Tone::Good, "in the ring, acts for the site"),
-            None => (Tone::Good, "in the ring"),
-            Some(reason) => (Tone::Bad, reason.as_str()),
-        };
-        let name = Span::raw(format!(" {}", escape_controls(label)));
-        lines.push(Line::from(vec![theme.status_badge(grade, &node.name), name]));
+    for node in &ring.members {
+        let state = Span::raw(format!(" {}", escape_controls(&node.state)));
+        lines.push(Line::from(vec![theme.status_badge(node.grade, &node.name), state]));
     }
     lines
 }

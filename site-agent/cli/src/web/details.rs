@@ -11,6 +11,7 @@ use super::page::{render_age, render_next_step};
 use super::view::ViewOptions;
 use crate::dashboard::{Dashboard, TicketRow};
 use crate::format::{format_budget_millis, format_rfc3339_with_age};
+use crate::status::format_headroom;
 use crate::table::Tone;
 
 const MAX_DECISIONS_IN_DETAILS: usize = 10;
@@ -70,6 +71,9 @@ fn render_properties(ticket: &TicketRow, now: SystemTime) -> Markup {
         (render_property("next", render_next_step(&ticket.next_step())))
         (render_property("blip budget", format!("a network outage shorter than {} never moves the \
              ticket", format_budget_millis(view.blip_budget_ms))))
+        @if let Some(headroom) = &view.headroom {
+            (render_property("headroom", format_headroom(headroom, now)))
+        }
         (render_property("mode", view.policy.mode.map_or("", FailoverMode::word)))
         (render_property("protection", view.protection.join(", ")))
         @for (site, obstacle) in &view.grant_blockers {

@@ -78,7 +78,7 @@ fn render_ticket_timeline(ticket: &TicketRow, sites: &[&str], window: TimeWindow
     let holder = ticket.view.site.as_deref().unwrap_or("nobody");
     let timeline = TimelineChart {
         description: format!("{} is held by {holder}", ticket.view.name),
-        min_width_px: 350.0,
+        min_width_px: 280.0,
         tracks: tracks.collect(),
         overlays: overlays.collect(),
     };

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use maud::{Markup, html};
 use tierce_api::control::Role;
+use tierce_output::html::cards::{render_headroom, render_overview};
 use tierce_output::html::{css_class, status_badge, timeline};
 
 use super::view::{TICKETS_PER_PAGE, ViewOptions};
@@ -58,7 +59,7 @@ pub(super) fn render_sections(
     board: &Dashboard,
     view: &ViewOptions,
     now: SystemTime,
-) -> [(&'static str, Markup); 6] {
+) -> [(&'static str, Markup); 7] {
     let selected = view.filter_and_order.filter_and_sort(&board.tickets);
     [
         ("head", render_header(board, now)),
@@ -66,6 +67,7 @@ pub(super) fn render_sections(
         ("lanes", lanes::render_holder_timelines(board, &selected)),
         ("ticket", details::render_ticket_details(board, view, now)),
         ("tickets", render_tickets(board, &selected, view, now)),
+        ("overview", render_overview(&board.overview)),
         ("more", cards::render_cards_section(board, now)),
     ]
 }
@@ -110,15 +112,14 @@ fn render_sites(sites: &[MemberRow]) -> Markup {
                     p.dim {
                         @if site.role == Role::Site {
                             "holds " b { (site.held_tickets) }
-                            @if let Some(headroom) = &site.headroom {
-                                " · headroom " b { (format_millis(headroom.least_ms)) }
-                            }
+                            @if site.held_tickets == 1 { " ticket" } @else { " tickets" }
                             @if site.rtt_ms.is_some() { " · " }
                         }
                         @if let Some(rtt) = site.rtt_ms {
                             "round trip " b { (format!("{rtt:.1} ms")) }
                         }
                     }
+                    @if let Some(headroom) = &site.headroom { (render_headroom(headroom)) }
                 }
             }
         }
@@ -262,11 +263,8 @@ mod tests {
 
     #[test]
     fn copies_card_shows_lag_and_estimated_loss() {
-        let page = cards::render_cards_section(
-            &Dashboard::from_snapshot(sample::healthy_snapshot(3)),
-            sample_time(),
-        )
-        .into_string();
+        let board = Dashboard::from_snapshot(sample::healthy_snapshot(3));
+        let page = render_document(&board, &ViewOptions::default(), sample_time());
         assert!(page.contains("1MiB behind; a failover loses up to 3MiB (estimate)"), "{page}");
     }
 

@@ -140,6 +140,33 @@ impl Browser {
         messages.filter(|message| !message.starts_with("chrome://")).collect()
     }
 
+    /// Lists the texts that are cut off or too faint, also in folded sections.
+    pub(crate) fn legibility_problems(&self) -> Vec<String> {
+        serde_json::from_value(self.evaluate_javascript(include_str!("legibility.js"))).unwrap()
+    }
+
+    /// Checks the open page on a desktop, a tablet and a phone, in light and dark. In `texts`, a
+    /// space matches any white space. The names of the screenshots begin with `name`.
+    pub(crate) fn assert_legible_on_all_displays(&self, name: &str, texts: &[&str]) {
+        let visible_text = r"document.body.innerText.replace(/\s+/g, ' ')";
+        for (display, width, dark) in [
+            ("wide-light", 1400, false),
+            ("wide-dark", 1400, true),
+            ("tablet", 900, false),
+            ("narrow-light", 360, false),
+            ("narrow-dark", 360, true),
+        ] {
+            self.emulate_display(width, 1600, dark);
+            self.wait_until(&format!(
+                "innerWidth === {width} && {}.every(text => {visible_text}.includes(text))",
+                json!(texts)
+            ));
+            let screenshot = self.save_screenshot(&format!("{name}-{display}"));
+            assert_eq!(self.legibility_problems(), [""; 0], "{}", screenshot.display());
+        }
+        assert_eq!(self.console_messages(), [""; 0], "the browser found something wrong");
+    }
+
     /// Writes `CARGO_TARGET_TMPDIR/screens/NAME.png` for manual review.
     pub(crate) fn save_screenshot(&self, name: &str) -> PathBuf {
         let shot =

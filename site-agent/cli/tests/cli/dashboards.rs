@@ -27,13 +27,13 @@ use super::support::{run_tierce, run_tierce_at};
 const MAX_FIRST_PAINT_MS: f64 = 2_000.0;
 
 /// A `tierce web` process, killed on drop.
-struct WebServer {
+pub(super) struct WebServer {
     child: Child,
-    url: String,
+    pub(super) url: String,
 }
 
 impl WebServer {
-    fn start(socket: &Path, args: &[&str]) -> Self {
+    pub(super) fn start(socket: &Path, args: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_tierce"))
             .args(["--socket", path_str(socket), "web"])
             .args(args)
@@ -125,6 +125,7 @@ fn web_page_updates_live_and_shows_when_stale() {
     let bars = "[...document.querySelectorAll('.lane')].find(l => l.innerText.includes('web'))";
     browser.wait_until(&format!("{bars}.querySelectorAll('.s0, .s1').length >= 2"));
     browser.wait_until("document.getElementById('more').innerText.includes('granted to rome')");
+    browser.wait_until("document.querySelectorAll('#sites .headroom').length === 2");
     browser.save_screenshot("cluster");
 
     // Keyboard only: filter, open a ticket's details, close them, and sort.
@@ -215,11 +216,11 @@ fn connected_member(name: &str, role: Role, rtt_ms: Option<f64>) -> MemberView {
     }
 }
 
-fn timestamp_ago(seconds: u64) -> String {
+pub(super) fn timestamp_ago(seconds: u64) -> String {
     (jiff::Timestamp::now() - Duration::from_secs(seconds)).to_string()
 }
 
-fn sample_status(tickets: usize) -> StatusView {
+pub(super) fn sample_status(tickets: usize) -> StatusView {
     let ticket = |n: usize| {
         let site = if n.is_multiple_of(3) { "rome" } else { "paris" };
         TicketView {
@@ -254,7 +255,7 @@ fn sample_status(tickets: usize) -> StatusView {
     }
 }
 
-fn sample_history(tickets: usize) -> Vec<DecisionView> {
+pub(super) fn sample_history(tickets: usize) -> Vec<DecisionView> {
     let decision = |index: u64, at: String, ticket: usize, what: String, holder| DecisionView {
         index,
         change: None,
@@ -341,18 +342,7 @@ fn thousand_tickets_paint_fast_and_overlap_is_prominent() {
     browser.wait_until("document.querySelector('a.t').innerText === 'web'");
     browser.wait_until("document.querySelectorAll('a.t')[1].innerText.startsWith('<img')");
     assert_eq!(browser.evaluate_javascript("document.querySelectorAll('img').length"), 0);
-    for (name, width, height, dark) in [
-        ("overlap-light", 1400, 1000, false),
-        ("overlap-dark", 1400, 1000, true),
-        ("phone-light", 390, 844, false),
-        ("phone-dark", 390, 844, true),
-    ] {
-        browser.emulate_display(width, height, dark);
-        // Nothing is cut off or has to be scrolled to the side.
-        browser.wait_until("document.documentElement.scrollWidth <= innerWidth");
-        browser.save_screenshot(name);
-    }
-    assert_eq!(browser.console_messages(), [""; 0], "the browser found something wrong");
+    browser.assert_legible_on_all_displays("overlap", &["OVERLAP: web runs at"]);
 }
 
 /// A terminal of 80 by 24 with a shell in it.

@@ -18,7 +18,7 @@ const TSIG_KEY_FILE_TEXT: &str =
     "key \"site.\" {\n\talgorithm hmac-sha256;\n\tsecret \"c2VjcmV0LXNlY3JldC1zZWNyZXQ=\";\n};\n";
 
 /// An authoritative name server, and a directory with its key and a matching `agent.toml`.
-struct DnsFixture {
+pub(super) struct DnsFixture {
     server_address: SocketAddr,
     dir: TempDir,
     /// Dropping the sender stops the server.
@@ -40,7 +40,7 @@ fn write_key_file(path: &Path, text: &str, mode: u32) -> PathBuf {
 }
 
 impl DnsFixture {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let runtime = build_runtime();
         let key = TsigKey::parse(TSIG_KEY_FILE_TEXT).unwrap();
         let any = "127.0.0.1:0".parse().unwrap();
@@ -73,11 +73,11 @@ impl DnsFixture {
         }
     }
 
-    fn config_path(&self) -> String {
+    pub(super) fn config_path(&self) -> String {
         path_str(&self.dir.path().join("agent.toml")).to_owned()
     }
 
-    fn point_dns_name_at_rome(&self, term: u64) {
+    pub(super) fn point_dns_name_at_rome(&self, term: u64) {
         let mut update = PreparedUpdate::new(Settings {
             primary: Primary::server(
                 self.server_address,

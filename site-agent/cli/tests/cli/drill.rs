@@ -11,8 +11,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::tempdir;
+use tierce_tests::skip::has_programs;
 use tierce_tests::wait::{Wait, ok_if, wait_for};
 
+use super::browser::Browser;
 use super::loopback::{LoopbackCluster, WAIT_TIMEOUT, path_str, retry_until_success};
 use super::support::{CommandOutput, run_tierce, run_tierce_at};
 
@@ -350,6 +352,19 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
         &["drill", "run", "switch-over", "--check", "--ticket", "none"],
     )
     .assert_failure(105);
+
+    drop(cluster);
+    if has_programs(&["chromedriver"]) {
+        std::fs::write(dir.path().join("passed.html"), html).unwrap();
+        let browser = Browser::start();
+        browser.open(&format!("file://{report_dir}/passed.html"));
+        let texts = ["switch-over: passed", "2 move to rome", "paris lease headroom"];
+        browser.assert_legible_on_all_displays("switch-over", &texts);
+        // A failed check is visible without a click.
+        browser.open(&format!("file://{report_dir}/report.html"));
+        browser.wait_until("document.querySelector('details[open]').innerText.includes('backup')");
+        assert_eq!(browser.legibility_problems(), [""; 0]);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
 use tierce_api::control::{CopyState, StatusView, TicketState};
@@ -39,6 +39,7 @@ use tierce_output::evidence::timeline::{EventCategory, Timeline, TimelineOutput}
 use tierce_output::evidence::writes::WriteStats;
 use tierce_output::failure::Failure;
 use tierce_output::lab::{DrillArgs, DrillCase};
+use tierce_output::overview::ClusterOverview;
 
 /// Time to keep probing after the new holder responds, to verify that the old one stays silent.
 const POST_MOVE_WATCH_TIME: Duration = Duration::from_secs(1);
@@ -82,7 +83,10 @@ pub(super) fn run(ctx: &CliContext, args: &DrillArgs) -> Result<Exit, Failure> {
     let mut drill = Drill::new(ctx, lab, timeline, Duration::from_millis(args.allowance))?;
     let result = scenarios.iter().try_for_each(|scenario| drill.run_scenario(*scenario));
     let stopped_early = result.as_ref().err().map(|e| e.view.error.clone());
+    let status =
+        drill.sites.iter().find_map(|site| drill.agent_client(site).ok()?.fetch_status(false).ok());
     let mut report = drill.into_report(scenarios.len(), stopped_early);
+    report.cluster = status.map(|status| ClusterOverview::from_status(&status, SystemTime::now()));
     report.rerun_command = format_rerun_command(args);
     save_report(&report, args.report.as_deref())?;
     print_report(ctx, &report, args.report.as_deref())?;

@@ -1,19 +1,21 @@
 //! report.html: one self-contained file, for light and dark themes.
 //!
 //! The picture has a time axis and one lane per site. A bar shows when the service certainly ran
-//! there, with one bar per term. The client's view is below, with the length of every gap. Faults
-//! are vertical lines, and the phases are on top. Simultaneous bars of two sites are an overlap.
+//! there, with one bar per term. The client's view is below, with the length of long gaps. Faults
+//! and phases are on top. Simultaneous bars of two sites are an overlap.
 
 use std::ops::Range;
 
 use maud::{Markup, html};
 use tierce_api::check::Check;
 
-use super::report::{DEMO_REPORT_KIND, Report};
+use super::report::{DEMO_REPORT_KIND, Report, Verdict};
 use super::timeline::EventCategory;
 use crate::format::format_millis;
+use crate::html::cards::{render_headroom, render_overview};
 use crate::html::timeline::{Bar, BarKind, TimelineChart, Track};
-use crate::html::{render_document, status_badge};
+use crate::html::{css_class, render_document, status_badge};
+use crate::overview::ClusterOverview;
 use crate::table::Tone;
 
 /// A fraction of the time axis, about half a pixel. With a wider minimum, short bars could appear
@@ -24,6 +26,8 @@ const MIN_BAR_WIDTH: f64 = 0.0005;
 const MAX_GAP_WITHIN_BAR_MS: f64 = 60.0;
 const MAX_GAP_WITHIN_BAR_POLLS: f64 = 2.5;
 const MIN_LABELED_GAP_MS: f64 = 100.0;
+/// A fraction of the time axis.
+const GAP_LABEL_WIDTH: f64 = 0.07;
 
 pub fn render_html(report: &Report) -> String {
     let title = if report.kind == DEMO_REPORT_KIND {
@@ -31,14 +35,21 @@ pub fn render_html(report: &Report) -> String {
     } else {
         format!("drill {}", report.drill)
     };
+    let tone = match report.verdict {
+        Verdict::Passed => Tone::Good,
+        Verdict::NotVerified | Verdict::Refused => Tone::Warn,
+        Verdict::Failed | Verdict::Aborted => Tone::Bad,
+    };
     let body = html! {
         main.report {
-            h1 {
-                "tierce " (title) ": "
-                (status_badge(result_tone(report.passed()), report.verdict.as_str()))
+            div.verdict.(css_class(tone)) {
+                i aria-hidden="true" { (tone.symbol()) }
+                div {
+                    h1 { "tierce " (title) ": " (report.verdict.as_str()) }
+                    p { (report.summary) }
+                }
             }
-            p { (report.summary) "." }
-            p.dim { (format_run_metadata(report)) }
+            p.about { (format_run_metadata(report)) }
             @if let Some(aim) = &report.aim { p { "Aim: " (aim) } }
             @if let Some(scope) = &report.scope { p { (scope.hypothesis) } }
             @if let Some(reason) = &report.abort_reason { p.mark.bad { "Ended \
@@ -48,32 +59,35 @@ pub fn render_html(report: &Report) -> String {
             @for step in &report.untested { p { "Not tried: " (step) } }
             @if !report.instances.is_empty() || !report.answers_ms.is_empty() {
                 h2 { "What ran where" }
-                div.card.scroll { div.lane { (build_timeline(report)) } }
+                div.card { div.lane { (build_timeline(report)) } }
                 p.dim {
                     "A bar in a site's lane: the service certainly ran there, from its start to "
-                    "the last time that it was seen; the number is the grant's term. Dashed: "
+                    "the last time that it was seen; the number is the grant's term. A fault: "
                     "something was broken, repaired or moved on purpose. " (report.answers_legend)
                 }
             }
-            (render_checks("Preflight", &report.preflight))
             @if !report.phases.is_empty() { (render_phases(report)) }
-            (render_checks("Validation", &report.validation))
-            (render_score(report))
             @if !report.loss_forecasts.is_empty() { (render_site_loss_forecasts(report)) }
-            h2 { "Figures" }
-            div.scroll { table {
-                @for (name, value) in statistics_rows(report) {
-                    tr { th { (name) } td.w { (value) } }
-                }
-            } }
+            @if let Some(cluster) = &report.cluster { (render_cluster(cluster)) }
+            (render_score(report))
+            h2 { "Evidence" }
+            (render_checks("Preflight", &report.preflight))
+            (render_checks("Validation", &report.validation))
+            @if !report.phases.is_empty() { (render_phase_details(report)) }
             details {
+                summary { "Figures" }
+                table { @for (name, value) in statistics_rows(report) {
+                    tr { th.w { (name) } td.w { (value) } }
+                } }
+            }
+            @if !report.events.is_empty() { details {
                 summary { "All events" }
-                div.scroll { table { @for event in &report.events { tr {
+                table { @for event in &report.events { tr {
                     td.n { (format!("{:.3} s", event.offset_ms / 1e3)) }
                     td.dim { (event.kind.as_str()) }
-                    td { (event.text) }
-                } } } }
-            }
+                    td.w { (event.text) }
+                } } }
+            } }
         }
     };
     render_document(&html! { title { "tierce " (title) ": " (report.verdict.as_str()) } }, &body)
@@ -95,7 +109,7 @@ fn format_run_metadata(report: &Report) -> String {
     parts.extend([report.operator.clone(), format!("tierce {}", version("tierce"))]);
     parts.push(format!("Linux {}", version("kernel")));
     parts.extend(report.config_digest.as_ref().map(|d| format!("configuration {d}")));
-    parts.join("; ")
+    parts.join(" · ")
 }
 
 fn fraction_of_run(report: &Report, at_ms: f64) -> f64 {
@@ -122,9 +136,24 @@ fn build_timeline(report: &Report) -> TimelineChart {
             .with_label_candidate(format!("{number} {}", p.name))
             .with_label_candidate(number.to_string())
     });
-    let mut tracks = vec![Track::Bars("phase".to_owned(), phases.collect())];
+    let faults = report.events.iter().filter(|event| event.kind == EventCategory::Fault);
+    let faults =
+        faults.map(|e| build_bar(report, BarKind::Fault, e.offset_ms..e.offset_ms, e.text.clone()));
+    let mut tracks = vec![
+        Track::Bars("phase".to_owned(), phases.collect()),
+        Track::Bars("fault".to_owned(), faults.collect()),
+    ];
     for (row, site) in report.sites.iter().enumerate() {
         let bars = report.instances.iter().filter(|lane| lane.site == *site).map(|lane| {
+            // A service without a ticket has no term.
+            if lane.term == 0 {
+                return build_bar(
+                    report,
+                    BarKind::Held(row),
+                    lane.from_ms..lane.to_ms,
+                    site.clone(),
+                );
+            }
             let tooltip = format!("{site}, term {}", lane.term);
             build_bar(report, BarKind::Held(row), lane.from_ms..lane.to_ms, tooltip)
                 .with_label_candidate(lane.term.to_string())
@@ -133,22 +162,18 @@ fn build_timeline(report: &Report) -> TimelineChart {
     }
     tracks.extend(build_availability_tracks(report));
     tracks.push(time_axis(report));
-    let faults = report.events.iter().filter(|event| event.kind == EventCategory::Fault);
-    let overlays = faults
-        .map(|e| build_bar(report, BarKind::Fault, e.offset_ms..e.offset_ms, e.text.clone()))
-        .collect();
     TimelineChart {
         description: "lanes of the service".to_owned(),
         min_width_px: 900.0,
         tracks,
-        overlays,
+        overlays: Vec::new(),
     }
 }
 
 /// Returns a track of responses and outages, and a track that labels the long outages.
 fn build_availability_tracks(report: &Report) -> [Track; 2] {
     let merge_gap_ms = MAX_GAP_WITHIN_BAR_MS.max(report.period_ms * MAX_GAP_WITHIN_BAR_POLLS);
-    let (mut bars, mut captions, mut previous_end) = (Vec::new(), Vec::new(), None);
+    let (mut bars, mut gaps, mut previous_end) = (Vec::new(), Vec::new(), None);
     for run in report.answers_ms.chunk_by(|a, b| b - a <= merge_gap_ms) {
         let (start, end) = (run[0], run[run.len() - 1]);
         bars.push(build_bar(
@@ -162,15 +187,27 @@ fn build_availability_tracks(report: &Report) -> [Track; 2] {
         let tooltip = format!("{gap:.0} ms without an answer");
         bars.push(build_bar(report, BarKind::Outage, gap_start..start, tooltip));
         if gap >= MIN_LABELED_GAP_MS {
-            captions.push((fraction_of_run(report, gap_start + gap / 2.0), format!("{gap:.0} ms")));
+            gaps.push((fraction_of_run(report, gap_start + gap / 2.0), gap));
         }
     }
     let name = if report.kind == DEMO_REPORT_KIND { "client" } else { "outside" };
-    [Track::Bars(name.to_owned(), bars), Track::Captions(captions)]
+    [Track::Bars(name.to_owned(), bars), Track::Captions(label_gaps(gaps))]
+}
+
+/// Takes each gap's position and milliseconds. Where labels would collide, the longest gap wins.
+fn label_gaps(mut gaps: Vec<(f64, f64)>) -> Vec<(f64, String)> {
+    gaps.sort_by(|a, b| b.1.total_cmp(&a.1));
+    let mut labels: Vec<(f64, String)> = Vec::new();
+    for (position, ms) in gaps {
+        if labels.iter().all(|(other, _)| (other - position).abs() >= GAP_LABEL_WIDTH) {
+            labels.push((position, format!("{ms:.0} ms")));
+        }
+    }
+    labels
 }
 
 fn time_axis(report: &Report) -> Track {
-    const MAX_TICKS: u32 = 25;
+    const MAX_TICKS: u32 = 10;
     let seconds = report.duration_ms / 1e3;
     let shortest = seconds / f64::from(MAX_TICKS);
     let steps = [1.0, 2.0, 5.0, 10.0, 20.0, 60.0, 120.0, 300.0];
@@ -181,18 +218,30 @@ fn time_axis(report: &Report) -> Track {
     )
 }
 
-fn render_checks(title: &str, checks: &[Check]) -> Markup {
+fn render_cluster(cluster: &ClusterOverview) -> Markup {
     html! {
-        @if !checks.is_empty() {
-            h2 { (title) }
-            div.scroll { table { @for check in checks {
-                tr {
-                    td { (check.name) }
-                    td { (result_badge(check.passed())) }
-                    td.w { (check.outcome) }
-                }
+        h2 { "The cluster " small { "seen from " (cluster.member) " at " (cluster.observed_at) } }
+        ul.sites { @for (site, headroom) in &cluster.headroom {
+            li { h3 { (site) } (render_headroom(headroom)) }
+        } }
+        div id="overview" { (render_overview(cluster)) }
+    }
+}
+
+/// The list is folded unless a check has failed.
+fn render_checks(title: &str, checks: &[Check]) -> Markup {
+    let passed_count = checks.iter().filter(|check| check.passed()).count();
+    let all_passed = passed_count == checks.len();
+    let result = format!("{passed_count} of {} passed", checks.len());
+    html! {
+        @if !checks.is_empty() { details open[!all_passed] {
+            summary { (title) " " (status_badge(result_tone(all_passed), &result)) }
+            table { @for check in checks { tr {
+                th.w { (check.name) }
+                td { (result_badge(check.passed())) }
+                td.w { (check.outcome) }
             } } }
-        }
+        } }
     }
 }
 
@@ -200,73 +249,92 @@ fn render_score(report: &Report) -> Markup {
     let Some(score) = &report.score else { return Markup::default() };
     html! {
         h2 { "Score: " (score.total) " of 100" }
-        div.scroll { table { @for part in &score.parts { tr {
-            td { (part.name) }
-            td.n { @if part.max_points > 0.0 { (part.points) " \
-                 of " (part.max_points) } @else { "n/a" } }
+        table { @for part in &score.parts { tr {
+            th { (part.name) }
+            td.n {
+                @if part.max_points > 0.0 { (part.points) " of " (part.max_points) } @else { "n/a" }
+            }
             td.w { (part.explanation) }
-        } } } }
+        } } }
+    }
+}
+
+/// Each cell carries its heading, because a narrow screen shows a row as a list.
+fn render_table<const N: usize>(
+    headings: [&str; N],
+    rows: impl Iterator<Item = [Markup; N]>,
+) -> Markup {
+    html! {
+        table.columns {
+            thead { tr { @for heading in headings { th scope="col" { (heading) } } } }
+            @for row in rows { tr {
+                @for (heading, cell) in headings.iter().zip(row) {
+                    td data-heading=(heading) { span { (cell) } }
+                }
+            } }
+        }
     }
 }
 
 fn render_site_loss_forecasts(report: &Report) -> Markup {
-    html! {
-        h2 { "Impact of losing a site" }
-        div.scroll { table {
-            thead { tr {
-                th { "without" } th { "ticket" } th { "goes to" } th { "by itself" }
-                th.n { "outage" } th { "because" }
-            } }
-            @for loss in &report.loss_forecasts { tr {
-                td { (loss.site) }
-                td { (loss.ticket) }
-                td { (loss.next_holder.as_deref().unwrap_or("nobody")) }
-                td {
-                    (status_badge(
-                        result_tone(loss.unattended),
-                        if loss.unattended { "yes" } else { "no" },
-                    ))
-                }
-                td.n { (loss.predicted_ms.map_or_else(|| "open".to_owned(), format_millis)) }
-                td.w { (loss.reason) @if !loss.remedy.is_empty() { "; next: " (loss.remedy) } }
-            } }
-        } }
-    }
+    let headings = ["without", "ticket", "goes to", "by itself", "outage", "because"];
+    let rows = report.loss_forecasts.iter().map(|loss| {
+        [
+            html! { (loss.site) },
+            html! { (loss.ticket) },
+            html! { (loss.next_holder.as_deref().unwrap_or("nobody")) },
+            status_badge(result_tone(loss.unattended), if loss.unattended { "yes" } else { "no" }),
+            html! { (loss.predicted_ms.map_or_else(|| "open".to_owned(), format_millis)) },
+            html! { (loss.reason) @if !loss.remedy.is_empty() { "; next: " (loss.remedy) } },
+        ]
+    });
+    html! { h2 { "Impact of losing a site" } (render_table(headings, rows)) }
+}
+
+fn render_millis(ms: f64) -> Markup {
+    html! { (format!("{ms:.0}\u{a0}ms")) }
 }
 
 fn render_phases(report: &Report) -> Markup {
+    let headings =
+        ["phase", "served by", "without service", "predicted", "limit", "writes lost", "result"];
+    let rows = (1_u32..).zip(&report.phases).map(|(number, phase)| {
+        [
+            html! { (number) " " (phase.name) },
+            html! { (phase.site) @if phase.term > 0 { " " small { "term " (phase.term) } } },
+            html! { b { (render_millis(phase.rto_ms)) } },
+            render_millis(phase.predicted_ms),
+            render_millis(phase.bound_ms + phase.allowance_ms),
+            html! { (phase.format_lost_writes()) },
+            html! { (result_badge(phase.passed)) " " (phase.failures.join("; ")) },
+        ]
+    });
+    html! { h2 { "Phases" } (render_table(headings, rows)) }
+}
+
+fn render_phase_details(report: &Report) -> Markup {
+    let limits = report.phases.iter().map(|phase| {
+        [
+            html! { (phase.name) },
+            render_millis(phase.bound_ms),
+            render_millis(phase.allowance_ms),
+            html! { (phase.bound_basis) },
+        ]
+    });
     html! {
-        h2 { "Phases" }
-        div.scroll { table {
-            thead { tr {
-                th.n { "#" } th { "phase" } th { "served by" } th.n { "without service" }
-                th.n { "predicted" } th.n { "at most" } th.n { "allowance" }
-                th.n { "writes lost" } th { "result" } th { "basis of the bound" }
-            } }
-            @for (index, phase) in report.phases.iter().enumerate() { tr {
-                td.n { (index + 1) }
-                td { (phase.name) }
-                td { (phase.site) ", term " (phase.term) }
-                @for time in [
-                    phase.rto_ms, phase.predicted_ms, phase.bound_ms, phase.allowance_ms,
-                ] {
-                    td.n { (format!("{time:.0} ms")) }
-                }
-                td.n { (phase.format_lost_writes()) }
-                td { (result_badge(phase.passed)) " " (phase.failures.join("; ")) }
-                td.dim.w { (phase.bound_basis) }
-            } }
-        } }
+        details {
+            summary { "Limits: each is a bound plus an allowance" }
+            (render_table(["phase", "bound", "allowance", "basis of the bound"], limits))
+        }
         @for phase in report.phases.iter().filter(|phase| !phase.milestones.is_empty()) {
-            h2 { (phase.name) ": what happened when" }
-            div.scroll { table {
-                thead { tr { th.n { "after" } th { "where" } th { "what" } } }
-                @for layer in &phase.milestones { tr {
-                    td.n { (format!("{:.1} ms", layer.after_ms)) }
-                    td { (layer.location) }
-                    td { (layer.description) }
-                } }
-            } }
+            details {
+                summary { (phase.name) ": what happened when" }
+                table { @for milestone in &phase.milestones { tr {
+                    td.n { (format!("after {:.1} ms", milestone.after_ms)) }
+                    td.dim { (milestone.location) }
+                    td.w { (milestone.description) }
+                } } }
+            }
         }
     }
 }
@@ -316,6 +384,12 @@ mod tests {
         }
         assert!(page.contains("web &lt;moves&gt; &amp; &quot;returns&quot;"), "{page}");
         assert!(page.contains("<li>rome</li>") && page.contains("class=\"s1\""), "{page}");
+    }
+
+    #[test]
+    fn longest_of_neighbouring_gaps_gets_the_label() {
+        let labels = label_gaps(vec![(0.1, 120.0), (0.12, 900.0), (0.5, 110.0)]);
+        assert_eq!(labels, [(0.12, "900 ms".to_owned()), (0.5, "110 ms".to_owned())]);
     }
 
     #[test]

@@ -19,6 +19,7 @@ use super::phase::PhaseReport;
 use super::score::Score;
 use super::timeline::{Event, Timeline};
 use super::{MAX_REPORT_BYTES, html};
+use crate::overview::ClusterOverview;
 
 pub const DEMO_REPORT_KIND: &str = "demo-report";
 pub const DRILL_REPORT_KIND: &str = "drill-report";
@@ -155,6 +156,9 @@ pub struct Report {
     #[serde(rename = "losses")]
     pub loss_forecasts: Vec<SiteLossForecast>,
     pub sites: Vec<String>,
+    /// Observed after the run, or before a rehearsal. `None` if no agent has responded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterOverview>,
     #[serde(rename = "lanes")]
     pub instances: Vec<InstanceReport>,
     pub records: Option<DemoTrafficCounts>,

@@ -3,6 +3,7 @@
 //! All markup comes from `maud` templates, which escape every value. Only this module bypasses
 //! that, with `PreEscaped`.
 
+pub mod cards;
 pub mod timeline;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};

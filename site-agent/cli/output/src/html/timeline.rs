@@ -135,10 +135,10 @@ impl Render for TimelineChart {
                             @for bar in bars { (bar.draw(y, bar_height, self.min_width_px)) }
                         }
                         Track::Captions(captions) => {
-                            @for (x, caption) in captions {
+                            g { @for (x, caption) in captions {
                                 text.caption x=(format_percent(*x)) y=(y + bar_height - 3)
                                     text-anchor="middle" { (caption) }
-                            }
+                            } }
                         }
                     }
                 }

@@ -33,6 +33,7 @@ use super::switchover::{listen_for_signals, wait_for_signal};
 use super::{OutputFileOptions, print_report, save_report};
 use crate::client::Client;
 use crate::codes::{self, Exit};
+use crate::dashboard::fetch_overview;
 use crate::evidence::clock::to_fractional_ms;
 use crate::evidence::phase::{Milestone, PhaseReport};
 use crate::evidence::report::{DRILL_REPORT_KIND, DrillScope, Report, Verdict};
@@ -140,6 +141,8 @@ pub(super) fn run_rehearse_drill(
         timeline
             .log(EventCategory::Drill, format!("these mounts are empty in the trial: {hidden}"));
     }
+    // The trial starts from the copy as it is now, and does not change the cluster.
+    report.cluster = fetch_overview(ctx, Some(drill.ticket()));
     save_report(&report, output.report_dir.as_deref())?;
 
     let (mut steps, mut elapsed_ms, mut done) = (Vec::new(), 0.0, false);

@@ -272,6 +272,10 @@ fn primary_fails_over_within_site_first_without_loss() {
     }
     let scenario = MultiNodeScenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
     scenario.start_primary_at_paris(Empty, [Synchronous; 3]);
+    scenario.wait_until("a drill's report has the nodes and the copies", || {
+        let report = scenario.run_tierce(0, "-o json drill run plan").1;
+        (report.contains("acts for the site") && report.contains("\"synchronous\"")).then_some(())
+    });
     let term = scenario.0.ticket_view(0, "db").unwrap().term;
 
     scenario.0.bmc(0).lock_machine().power_off();

@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::store;
+use crate::{demo, store};
 
 /// Runs the daemon, driver or init that the program name or the first argument selects, and returns
 /// its exit code. Returns `None` if `args` select none of them.
@@ -17,6 +17,10 @@ pub(crate) fn run_embedded_program_if_selected(args: &[OsString]) -> Option<Exit
     if std::path::Path::new(args.first()?).ends_with(store::DRIVER_NAME) {
         let driver_args = args[1..].iter().map(|arg| arg.to_string_lossy().into_owned());
         return Some(store::run_driver(&driver_args.collect::<Vec<_>>()));
+    }
+    if std::path::Path::new(args.first()?).ends_with(demo::NODE_PROGRAM_NAME) {
+        // A recording would stay behind outside the demo's directory.
+        return Some(tierce_cluster::run_command_line(tierce_trace::RecorderLocation::Off));
     }
     let (role, rest) = args.get(1..)?.split_first()?;
     let argv_for = |name: &str| std::iter::once(name.into()).chain(rest.iter().cloned());

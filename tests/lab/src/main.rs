@@ -10,6 +10,7 @@ mod network;
 mod store;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -33,7 +34,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a test cluster on this machine through eight scenarios, and checks each result.
+    /// Runs a test cluster on this machine through nine scenarios, and checks each result.
     Demo(DemoArgs),
     /// Runs a test network of real routers, name servers and sites on this machine.
     #[command(subcommand)]
@@ -48,6 +49,12 @@ enum Command {
     /// Runs the demo's service or its resource agent.
     #[command(hide = true)]
     DemoService(demo::ServiceArgs),
+    /// Runs the fence agent of the demo's nodes.
+    #[command(hide = true)]
+    DemoFence {
+        /// The directory of their site.
+        site_dir: PathBuf,
+    },
 }
 
 fn parse_plan(json: &str) -> Result<Box<LabRunSpec>, String> {
@@ -80,6 +87,7 @@ fn main() -> ExitCode {
         Command::Demo(args) => demo::run(&args, ctx.out.is_machine_readable()),
         Command::Drill { program } => ExitCode::from(demo::run_fault_plan(&program)),
         Command::DemoService(args) => demo::run_service(&args),
+        Command::DemoFence { site_dir } => demo::run_fence_agent(&site_dir),
         Command::Lab(command) => match network::run(&ctx, command) {
             Ok(exit) => exit.into(),
             Err(failure) => ctx.out.report_failure(&failure),

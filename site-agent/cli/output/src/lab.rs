@@ -25,14 +25,14 @@ service every 10 ms, and both sites are checked throughout. After each scenario,
 records back, and counts the acknowledged ones that are lost.
 
 The scenarios: healthy, blip (nothing moves), cut (failover), heal, planned move, arbitrator lost,
-agent killed, agent frozen.
+agent killed, agent frozen. The last one, node fenced, starts a separate site of three nodes with a
+CIB. One node hangs, and the others switch it off and take its service over.
 
-The exit code is 0 if the service never ran at two sites, and every phase went as predicted and lost
-no more than max-loss. Otherwise it is 1, and the demo keeps its directory. It is 130 if you \
-interrupt
-the demo.";
+The exit code is 0 if no service ever ran twice, and every scenario stayed within its limits for the
+outage and for lost records. Otherwise it is 1, and the demo keeps its directory. It is 130 if you
+interrupt a scenario.";
 
-/// Runs a test cluster on this machine through eight scenarios, and checks each result.
+/// Runs a test cluster on this machine through nine scenarios, and checks each result.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = DEMO_HELP)]
 pub struct DemoArgs {
@@ -47,12 +47,17 @@ pub struct DemoArgs {
     /// Where the service keeps its records.
     #[arg(long, value_name = "STORE", value_enum, default_value_t)]
     pub data: DataStore,
-    /// Write report.json and report.html into this directory.
+    /// Write report.html, report.json and timeline.svg into this directory [default: a new
+    /// temporary one].
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,
-    /// Keep the demo's directory, with its configuration, logs, stores and recordings.
+    /// Leave the cluster running until Ctrl-C, and print commands to try. Its directory stays, with
+    /// the configuration, logs, stores and recordings.
     #[arg(long)]
     pub keep: bool,
+    /// Print every event, and the formula of each prediction.
+    #[arg(short, long)]
+    pub verbose: bool,
     /// Serve the page of `tierce web` while the demo runs.
     #[arg(long)]
     pub web: bool,

@@ -37,7 +37,7 @@ usage: tierce-ctdb-lock NAME
 ";
 
 /// Entry point of the helper. Once it has the lock, it returns only when the lock is lost.
-pub fn run_ctdb_lock_helper(args: &[String]) -> ExitCode {
+pub(crate) fn run_ctdb_lock_helper(args: &[String]) -> ExitCode {
     let name = match args {
         [arg] if arg == "--help" || arg == "-h" => return print_and_flush(HELP),
         [arg] if arg == "--version" => {

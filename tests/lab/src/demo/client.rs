@@ -59,17 +59,48 @@ pub(super) struct ClientConfig {
 
 impl ClientConfig {
     fn parse_response(&self, bytes: &[u8]) -> Option<ServiceResponse> {
-        let received_at = MonotonicTime::now();
-        let response = ServiceReply::parse(bytes)?;
-        let site = self.site_names.iter().position(|s| *s == response.site)?;
-        Some(ServiceResponse {
-            request_number: response.request_number,
-            site_index: site,
-            term: response.term,
-            instance_started_at: response.server_started_at,
-            instance_alive_at: response.sent_at,
-            received_at,
-        })
+        let reply = ServiceReply::parse(bytes)?;
+        let site = self.site_names.iter().position(|s| *s == reply.site)?;
+        Some(response_received_now(&reply, site))
+    }
+}
+
+fn response_received_now(reply: &ServiceReply, site_index: usize) -> ServiceResponse {
+    ServiceResponse {
+        request_number: reply.request_number,
+        site_index,
+        term: reply.term,
+        instance_started_at: reply.server_started_at,
+        instance_alive_at: reply.sent_at,
+        received_at: MonotonicTime::now(),
+    }
+}
+
+/// Polls all `addrs`, to which each response's `site_index` refers. Returns only if it fails.
+pub(super) async fn watch_services(
+    addrs: &[SocketAddr],
+    mut on_response: impl FnMut(ServiceResponse),
+) -> std::io::Error {
+    let socket = match UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await {
+        Ok(socket) => socket,
+        Err(error) => return error,
+    };
+    let (mut ticks, mut buffer) = (request_ticker(), [0; 512]);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {
+                for to in addrs {
+                    let _ = socket.send_to(b"ask 0", to).await; // the service may be down
+                }
+            }
+            Ok((length, from)) = socket.recv_from(&mut buffer) => {
+                if let Some(reply) = ServiceReply::parse(&buffer[..length])
+                    && let Some(index) = addrs.iter().position(|addr| *addr == from)
+                {
+                    on_response(response_received_now(&reply, index));
+                }
+            }
+        }
     }
 }
 

@@ -1,29 +1,28 @@
 //! The demo's cluster: its directory, certificates, configuration files and processes.
 //!
-//! Each daemon is this binary (`tierce-lab agent …`) in its own process group. The guards and the
-//! service are not children of the demo. Cleanup recognizes them by their command lines, which
-//! contain a path in the demo's directory.
+//! Each daemon is this binary (`tierce-lab agent …`) in its own process group.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, geteuid};
-use tierce_containment::{Registry, ReplicaContainment};
 use tierce_link::pki::MemberCredentials;
 use tierce_link::{Ca, Name, Role, Tenant};
 use tierce_ticket::timing::Profile;
 
-use super::limits::{DEMO_EXIT_POLL_INTERVAL, SHUTDOWN_TIMEOUT};
+use super::limits::SHUTDOWN_TIMEOUT;
+use super::processes::{
+    KEEP_DIR_MARKER, REMOVE_DIR_MARKER, child_pid, detached_command, kill_demo_processes,
+    set_parent_death_signal,
+};
 use super::relay::MEMBER_COUNT;
-use super::service::is_alive;
 use super::stores::SiteStores;
 
 pub(super) const SITES: [&str; 2] = ["paris", "rome"];
@@ -34,23 +33,15 @@ pub(super) const ARBITRATOR_INDEX: usize = 2;
 /// The ticket's name is this prefix plus the demo's PID. The PID keeps it distinct from any
 /// production ticket, which matters because Tierce finds a service's processes by ticket and site
 /// name.
-const TICKET_NAME_PREFIX: &str = "web";
+pub(super) const TICKET_NAME_PREFIX: &str = "web";
 pub(super) const SERVICE_NAME: &str = "web.demo.test.";
 pub(super) const DNS_ZONE: &str = "demo.test.";
 /// From the documentation range of RFC 5737.
 pub(super) const ROUTE_PREFIX: &str = "192.0.2.10/32";
 pub(super) const ROUTE_COLLECTOR_ASN: u32 = 64_512;
-/// Cleanup recognizes the demo's processes by one of these first arguments. `serve` is the built-in
-/// store.
-const DEMO_PROCESS_SUBCOMMANDS: [&str; 6] =
-    ["agent", "observe", "arbitrator", "guard", "demo-service", "serve"];
-/// The reaper process is given a path that ends in this name or in `KEEP_DIR_MARKER`. The name
-/// tells it whether to remove the demo's directory.
-const REMOVE_DIR_MARKER: &str = "tidy";
-const KEEP_DIR_MARKER: &str = "keep";
 /// Limits the path of the demo's directory, so that the sockets below it fit into the 107 bytes of
 /// a Unix socket path.
-const MAX_DIR_PATH_BYTES: usize = 107 - "/paris/control.sock".len();
+const MAX_DIR_PATH_BYTES: usize = 107 - "/london/london-1/guard.sock".len();
 
 #[derive(Debug)]
 pub(super) struct DemoError(pub(super) String);
@@ -67,6 +58,18 @@ pub(super) fn error_context<E: std::fmt::Display>(context: &str) -> impl FnOnce(
 
 pub(super) fn toml_quote(path: &Path) -> String {
     toml::Value::from(path.to_string_lossy().as_ref()).to_string()
+}
+
+pub(super) fn shell_quote(path: &Path) -> String {
+    // Quoting fails only for a NUL byte, which no path contains.
+    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
+}
+
+/// Writes an executable script that runs `command`, and creates its directory.
+pub(super) fn write_script(path: &Path, command: &str) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o755).open(path)?;
+    writeln!(file, "#!/bin/sh\n# Written by tierce demo.\nexec {command}")
 }
 
 pub(super) struct ClusterConfig {
@@ -150,7 +153,9 @@ impl DemoCluster {
             self.issue_certificate(member, 0)?;
         }
         self.copy_ca_dir(0, 1).map_err(error_context("cannot copy the authority"))?;
-        self.write_resource_agent().map_err(error_context("cannot write the resource agent"))?;
+        let agent = self.path("ocf/resource.d/tierce/demo-service");
+        write_script(&agent, r#""$OCF_RESKEY_program" demo-service "$1""#)
+            .map_err(error_context("cannot write the resource agent"))?;
         for (site, name) in SITES.iter().enumerate() {
             let path = self.path(&format!("{name}.toml"));
             fs::write(&path, self.render_site_config(site, config, stores))
@@ -230,17 +235,6 @@ impl DemoCluster {
         Ok(())
     }
 
-    fn write_resource_agent(&self) -> std::io::Result<()> {
-        let dir = self.path("ocf/resource.d/tierce");
-        fs::create_dir_all(&dir)?;
-        let path = dir.join("demo-service");
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o755).open(path)?;
-        file.write_all(
-            b"#!/bin/sh\n# OCF resource agent of tierce demo: the program is its own agent.\n\
-              exec \"$OCF_RESKEY_program\" demo-service \"$1\"\n",
-        )
-    }
-
     fn render_site_config(
         &self,
         site: usize,
@@ -251,9 +245,11 @@ impl DemoCluster {
         let mut text = format!(
             "# Written by tierce demo.\n\
              tenant = \"{tenant}\"\nsite = \"{name}\"\ndata = {data}\nlisten = \"{listen}\"\n\
-             profile = \"{profile}\"\nca = {ca}\nocf-root = {ocf}\nrecorder = {recorder}\n\n\
+             profile = \"{profile}\"\nca = {ca}\nocf-root = {ocf}\nrecorder = {recorder}\n\
+             accept-differences = [\"ticket.{ticket}.resource.{TICKET_NAME_PREFIX}.pidfile\"]\n\n\
              [guard]\nlast-resort = \"kill\"\nprogram = [{exe}, \"guard\"]\n",
             tenant = self.tenant,
+            ticket = self.ticket,
             data = toml_quote(&self.path(name)),
             listen = self.member_listen_addrs[site],
             profile = config.profile,
@@ -373,11 +369,15 @@ impl DemoCluster {
         Ok(url.trim().to_owned())
     }
 
+    pub(super) fn member_pid(&self, member: usize) -> Result<Pid, DemoError> {
+        let name = MEMBER_NAMES[member];
+        self.children.get(name).map(child_pid).ok_or_else(|| DemoError(format!("{name} is not up")))
+    }
+
     fn signal_member(&self, member: usize, signal: Signal) -> Result<(), DemoError> {
         let name = MEMBER_NAMES[member];
-        let child =
-            self.children.get(name).ok_or_else(|| DemoError(format!("{name} is not up")))?;
-        kill(child_pid(child), signal).map_err(error_context(&format!("{signal} to {name}")))
+        kill(self.member_pid(member)?, signal)
+            .map_err(error_context(&format!("{signal} to {name}")))
     }
 
     /// Sends SIGKILL to the member only. Its guard and its service keep running.
@@ -462,109 +462,6 @@ impl Drop for DemoCluster {
     }
 }
 
-/// The child gets SIGTERM even if the demo dies of SIGKILL, and can then stop its services and its
-/// guard cleanly.
-fn set_parent_death_signal(command: &mut Command) {
-    // SAFETY: runs in the child between fork and exec; it is one system call, which neither
-    // allocates nor takes a lock.
-    unsafe {
-        command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?));
-    }
-}
-
-/// The process gets its own process group, and none of systemd's notification variables.
-fn detached_command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.stdin(Stdio::null()).process_group(0);
-    command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC").env_remove("WATCHDOG_PID");
-    command
-}
-
-fn child_pid(child: &Child) -> Pid {
-    Pid::from_raw(child.id().cast_signed())
-}
-
-/// The main function of the reaper process. Waits for the demo process `owner` to exit, and kills
-/// what it has left running. `marker` is a path in the demo's directory. If it ends in
-/// `REMOVE_DIR_MARKER`, that directory is removed too.
-pub(super) fn clean_up_after_demo_exits(owner: i32, marker: &Path) {
-    while is_alive(Pid::from_raw(owner)) {
-        std::thread::sleep(DEMO_EXIT_POLL_INTERVAL);
-    }
-    let Some(dir) = marker.parent() else { return };
-    // The members have received the parent-death signal. Give them time to stop cleanly.
-    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-    while !find_demo_processes(dir).is_empty() && Instant::now() < deadline {
-        std::thread::sleep(DEMO_EXIT_POLL_INTERVAL);
-    }
-    kill_demo_processes(dir, owner.cast_unsigned());
-    if marker.ends_with(REMOVE_DIR_MARKER) {
-        let _ = fs::remove_dir_all(dir);
-    }
-}
-
-/// Signals the remaining processes until none is left or one second has passed, then removes the
-/// sites' cgroups. `owner` is the demo's PID.
-fn kill_demo_processes(dir: &Path, owner: u32) {
-    let deadline = Instant::now() + Duration::from_secs(1);
-    loop {
-        let remaining = find_demo_processes(dir);
-        if remaining.is_empty() || Instant::now() >= deadline {
-            break;
-        }
-        for pid in remaining {
-            // PostgreSQL gets SIGQUIT, because after SIGKILL it would leave a segment of shared
-            // memory behind.
-            let signal = if is_postgres(pid, dir) { Signal::SIGQUIT } else { Signal::SIGKILL };
-            let _ = kill(pid, signal);
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    for site in SITES {
-        let registry = Registry::new(&dir.join(site).to_string_lossy());
-        let _ = registry.purge(); // the registry exists only under root
-        let store = ReplicaContainment::for_ticket_store(
-            registry,
-            &format!("{TICKET_NAME_PREFIX}-{owner}"),
-        );
-        if let Ok(observer) = store.control_cgroup() {
-            let _ = observer.kill().and_then(|()| observer.wait_until_empty(SHUTDOWN_TIMEOUT));
-        }
-        store.remove_cgroups();
-    }
-}
-
-/// PostgreSQL processes are recognized by their working directory, which is the data directory.
-fn is_postgres(pid: Pid, dir: &Path) -> bool {
-    fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir))
-        && fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"postgres\n")
-}
-
-/// Finds the demo's PostgreSQL, and the daemons that have a path below `dir` among their arguments.
-/// Excludes the reaper and the calling process.
-fn find_demo_processes(dir: &Path) -> Vec<Pid> {
-    let mut prefix = dir.as_os_str().as_encoded_bytes().to_vec();
-    prefix.push(b'/');
-    let own_pid = std::process::id().cast_signed();
-    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    let pids = entries.flatten().filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok());
-    let is_demo_process = |pid: &i32| {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let args: Vec<&[u8]> = line.split(|b| *b == 0).collect();
-        let is_role =
-            |arg: &&[u8]| DEMO_PROCESS_SUBCOMMANDS.iter().any(|role| role.as_bytes() == *arg);
-        args.get(1).is_some_and(is_role)
-            && args.get(2) != Some(&&b"tidy"[..])
-            && args.iter().any(|arg| arg.starts_with(&prefix))
-    };
-    pids.filter(|pid| {
-        *pid != own_pid && (is_demo_process(pid) || is_postgres(Pid::from_raw(*pid), dir))
-    })
-    .map(Pid::from_raw)
-    .filter(|pid| is_alive(*pid))
-    .collect()
-}
-
 /// The directory is always new, and has mode 0700.
 fn create_private_dir(pid: u32) -> std::io::Result<PathBuf> {
     let temp_dir = std::env::temp_dir();
@@ -587,7 +484,7 @@ fn create_private_dir(pid: u32) -> std::io::Result<PathBuf> {
 }
 
 /// Another program could take a port before it is used, but that is unlikely on loopback.
-fn find_free_ports() -> std::io::Result<[u16; MEMBER_COUNT]> {
+pub(super) fn find_free_ports() -> std::io::Result<[u16; MEMBER_COUNT]> {
     let mut ports = [0; MEMBER_COUNT];
     // The relay could get an ephemeral port again before its member binds it. The kernel's choice
     // only keeps concurrent demos apart.

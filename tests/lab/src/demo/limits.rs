@@ -31,3 +31,5 @@ pub(super) const MAX_QUEUED_WRITES: usize = 4;
 /// The longest time after a ledger election until the agent raises the store's ceiling again. The
 /// agent polls once a second, and waits up to two seconds for the ledger.
 pub(super) const MAX_CEILING_RAISE_DELAY: Duration = Duration::from_secs(3);
+/// The nodes fence a member that is silent for this long. A busy machine must not cause that.
+pub(super) const RING_TOKEN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,6 +2,7 @@
 //!
 //! The demo starts two agents with their guards and an arbitrator on loopback, and puts a service
 //! under a ticket. It then injects one fault after another while a client writes numbered records.
+//! Its last scenario fences a node of a separate site, see `nodes`.
 //! It takes less than a minute, and needs no root, network or configuration.
 //!
 //! Each phase predicts its outage before the fault, and the client measures the real one. A witness
@@ -15,12 +16,18 @@
 //! - No process outlives the demo, even after SIGKILL. The members get a parent-death signal, and a
 //!   reaper process kills the rest.
 
+mod chart;
 mod client;
 mod cluster;
+mod keep;
 mod limits;
+mod narration;
 mod net;
+mod nodes;
+mod overview;
 mod phases;
 mod postgresql;
+mod processes;
 mod relay;
 mod report;
 mod rng;
@@ -40,11 +47,13 @@ use tierce_output::lab::DemoArgs;
 use tierce_output::lab_run::{Fault, LabRunSpec};
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(crate) use nodes::{NODE_PROGRAM_NAME, run_fence_agent};
 pub(crate) use service::{ServiceArgs, run as run_service};
 
 use client::{ClientConfig, SharedObservations};
 use cluster::{DemoCluster, DemoError, SERVICE_NAME, SITES, error_context};
 use net::NetworkServices;
+use nodes::{NodeScenario, run_node_scenario};
 use phases::PhaseRunner;
 use rng::SplitMix64;
 use stores::SiteStores;
@@ -65,8 +74,10 @@ pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
         allowance_ms: args.allowance,
         progress_output: if json || args.json {
             TimelineOutput::Json
-        } else {
+        } else if args.verbose {
             TimelineOutput::Text
+        } else {
+            TimelineOutput::Silent
         },
         expectations: Expectations::default(),
     }))
@@ -112,31 +123,67 @@ async fn run_until_signal(plan: &LabRunSpec, timeline: &Timeline) -> Result<u8, 
             .map_err(error_context("cannot create the report directory"))?;
     }
     let (mut runner, watchers) = prepare_cluster_and_clients(plan, timeline).await?;
+    let mut stop_signal = std::pin::pin!(async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    });
     let result = tokio::select! {
-        result = runner.run(&plan.faults) => result,
-        _ = terminate.recv() => return Ok(log_interrupt_and_get_exit_code(timeline)),
-        _ = interrupt.recv() => return Ok(log_interrupt_and_get_exit_code(timeline)),
-        _ = hangup.recv() => return Ok(log_interrupt_and_get_exit_code(timeline)),
+        result = run_scenarios(plan, &mut runner, watchers) => result,
+        () = &mut stop_signal => {
+            print_notice(timeline, plan, "Interrupted: stopping all processes.");
+            return Ok(codes::INTERRUPTED);
+        }
     };
     if let Err(error) = &result {
         timeline.log(EventCategory::Demo, format!("ended early: {error}"));
     }
-    drop(watchers); // the shutdown must not be recorded as an outage
-    let stopped_early = result.err().map(|error| error.to_string());
-    let passed = print_and_write_report(plan, &mut runner, stopped_early)?;
+    let stopped_early = result.as_ref().err().map(ToString::to_string);
+    let nodes = result.ok().flatten();
+    let passed = print_and_write_report(plan, &mut runner, nodes.as_ref(), stopped_early).await?;
+    if let Some(nodes) = nodes.filter(|_| plan.keep_dir) {
+        tokio::select! {
+            result = keep::keep_running(&runner, &nodes) => result?,
+            () = &mut stop_signal => {}
+        }
+    }
     drop(runner);
     Ok(if passed { 0 } else { codes::ERROR })
 }
 
-fn log_interrupt_and_get_exit_code(timeline: &Timeline) -> u8 {
-    timeline.log(EventCategory::Demo, "interrupted: stopping all processes");
-    codes::INTERRUPTED
+/// Stops the `watchers`, so that they do not record the shutdown as an outage.
+async fn run_scenarios(
+    plan: &LabRunSpec,
+    runner: &mut PhaseRunner,
+    watchers: ClientAndRouteTasks,
+) -> Result<Option<NodeScenario>, DemoError> {
+    runner.run(&plan.faults).await?;
+    if plan.is_drill {
+        return Ok(None);
+    }
+    run_node_scenario(runner, || drop(watchers)).await.map(Some)
+}
+
+/// The demo prints plain sentences unless it prints its events.
+fn is_narrated(plan: &LabRunSpec) -> bool {
+    !plan.is_drill && plan.progress_output == TimelineOutput::Silent
+}
+
+/// Logs an event that the plain output shows too.
+fn print_notice(timeline: &Timeline, plan: &LabRunSpec, text: &str) {
+    if is_narrated(plan) {
+        Timeline::print_raw(&format!("{text}\n"));
+    }
+    timeline.log(EventCategory::Demo, text);
 }
 
 struct ClientAndRouteTasks {
     /// Dropping the sender stops the client and the witness.
     _client_shutdown: tokio::sync::oneshot::Sender<()>,
-    _route_task: tokio::task::JoinHandle<()>,
+    /// Dropping the set aborts its task.
+    _route_task: tokio::task::JoinSet<()>,
 }
 
 async fn prepare_cluster_and_clients(
@@ -152,16 +199,19 @@ async fn prepare_cluster_and_clients(
         plan.profile
     );
     timeline.log(EventCategory::Demo, text);
-    timeline.log(EventCategory::Demo, stores.describe_loss_bound());
+    if is_narrated(plan) {
+        Timeline::print_raw(narration::INTRODUCTION);
+    }
+    print_notice(timeline, plan, &stores.describe_loss_bound());
     if plan.serve_web {
-        timeline.log(EventCategory::Demo, format!("web page: {}", cluster.start_web_ui()?));
+        print_notice(timeline, plan, &format!("Web page: {}", cluster.start_web_ui()?));
     }
     if let Some(dir) = cluster.kept_dir() {
-        timeline.log(EventCategory::Demo, format!("everything is kept in {}", dir.display()));
+        print_notice(timeline, plan, &format!("Files and logs are kept in {}", dir.display()));
     }
     let routes = net.route_collector.subscribe_to_best_route_changes();
     let routes = net::log_route_changes(routes, cluster.service_addrs, timeline.clone());
-    let routes = tokio::spawn(routes);
+    let routes = std::iter::once(routes).collect();
     let client_config = ClientConfig {
         site_names: SITES.map(str::to_owned),
         service_addrs: cluster.service_addrs,
@@ -179,6 +229,7 @@ async fn prepare_cluster_and_clients(
         net,
         observations,
         timeline: timeline.clone(),
+        is_narrated: is_narrated(plan),
         profile: plan.profile,
         allowed_outage_overrun: Duration::from_millis(plan.allowance_ms),
         rng: SplitMix64(seed),
@@ -189,28 +240,46 @@ async fn prepare_cluster_and_clients(
 }
 
 /// Returns `true` if the run passed. After a failed run, the demo's directory is kept.
-fn print_and_write_report(
+async fn print_and_write_report(
     plan: &LabRunSpec,
     runner: &mut PhaseRunner,
+    nodes: Option<&NodeScenario>,
     stopped_early: Option<String>,
 ) -> Result<bool, DemoError> {
-    let report = report::build_report(runner, plan, stopped_early);
+    let report_dir = match &plan.report_dir {
+        None if !plan.is_drill => {
+            let dir = tempfile::TempDir::with_prefix("tierce-report-");
+            let dir = dir.map_err(error_context("cannot create the report directory"))?.keep();
+            runner.timeline.log(EventCategory::Demo, format!("reports go to {}", dir.display()));
+            Some(dir)
+        }
+        dir => dir.clone(),
+    };
+    let mut report = report::build_report(runner, plan, nodes, stopped_early);
+    report.cluster = overview::fetch_overview(runner).await;
     let passed = report.passed();
     if !passed {
         runner.cluster.preserve_dir();
     }
     let mut text = match plan.progress_output {
         TimelineOutput::Text => text::format_scorecard(&report),
+        _ if is_narrated(plan) => narration::summarize(&report),
         _ => report.to_json_line() + "\n",
     };
-    if let Some(dir) = &plan.report_dir {
+    if let Some(dir) = &report_dir {
         report.write_files(dir).map_err(error_context("writing the report"))?;
+        if !plan.is_drill
+            && let Some(svg) = chart::render_svg(&report)
+        {
+            std::fs::write(dir.join("timeline.svg"), svg)
+                .map_err(error_context("writing the picture"))?;
+        }
     }
-    if plan.progress_output == TimelineOutput::Text {
+    if plan.progress_output == TimelineOutput::Text || is_narrated(plan) {
         if let (false, Some(dir)) = (passed, runner.cluster.kept_dir()) {
             let _ = writeln!(text, "kept for inspection: {}", dir.display());
         }
-        if let Some(dir) = &plan.report_dir {
+        if let Some(dir) = &report_dir {
             let _ = writeln!(text, "report: {}", dir.join("report.html").display());
         }
     }

@@ -27,6 +27,7 @@ use super::cluster::{
 use super::limits::{
     CLIENT_REQUEST_INTERVAL, CLUSTER_SETTLE_TIMEOUT, DAEMON_REQUEST_TIMEOUT, STATUS_POLL_INTERVAL,
 };
+use super::narration::describe_result;
 use super::net::NetworkServices;
 use super::rng::SplitMix64;
 use super::stores::SiteStores;
@@ -74,6 +75,8 @@ pub(super) struct PhaseRunner {
     pub(super) net: NetworkServices,
     pub(super) observations: SharedObservations,
     pub(super) timeline: Timeline,
+    /// Prints plain sentences, for a timeline that prints no events.
+    pub(super) is_narrated: bool,
     pub(super) profile: Profile,
     pub(super) allowed_outage_overrun: Duration,
     pub(super) rng: SplitMix64,
@@ -171,15 +174,18 @@ impl PhaseRunner {
 
     async fn run_healthy_phase(&mut self) -> Result<(), DemoError> {
         let active =
-            self.start_phase("healthy", ExpectedTicketMovement::Stay, "nothing happens")?;
+            self.start_phase("healthy", ExpectedTicketMovement::Stay, "Nothing is wrong yet.")?;
         sleep(Duration::from_secs(2)).await;
         self.finish_phase(active);
         Ok(())
     }
 
     async fn run_brief_partition_phase(&mut self) -> Result<(), DemoError> {
-        let mut active =
-            self.start_phase("blip", ExpectedTicketMovement::Stay, "a cut within the blip budget")?;
+        let mut active = self.start_phase(
+            "blip",
+            ExpectedTicketMovement::Stay,
+            "The serving site loses its network for a moment.",
+        )?;
         let holder = active.initial_holder_response.site_index;
         let timing = self.timing();
         let budget = timing.max_tolerated_outage(timing.stop_budget);
@@ -209,8 +215,12 @@ impl PhaseRunner {
     }
 
     async fn run_partition_phase(&mut self) -> Result<(), DemoError> {
-        let active =
-            self.start_takeover_phase(PARTITION_PHASE_NAME, "the holder's site is cut off").await?;
+        let active = self
+            .start_takeover_phase(
+                PARTITION_PHASE_NAME,
+                "The serving site loses its network, and stays cut off.",
+            )
+            .await?;
         self.sleep_jitter().await;
         self.set_isolated(
             active.initial_holder_response.site_index,
@@ -224,8 +234,11 @@ impl PhaseRunner {
     }
 
     async fn run_heal_phase(&mut self) -> Result<(), DemoError> {
-        let active =
-            self.start_phase("heal", ExpectedTicketMovement::Stay, "the cut site comes back")?;
+        let active = self.start_phase(
+            "heal",
+            ExpectedTicketMovement::Stay,
+            "The site that was cut off comes back.",
+        )?;
         let holder = active.initial_holder_response.site_index;
         self.set_isolated(other_site(holder), false, "");
         let settled = self.wait_until_settled(holder).await;
@@ -255,8 +268,11 @@ impl PhaseRunner {
         }
         let plan = most_reliable_plan(plans).unwrap_or_default();
         let outage = Duration::from_millis(plan.outage_ms);
-        let mut active =
-            self.start_phase(PLANNED_MOVE_PHASE_NAME, ExpectedTicketMovement::Move, "")?;
+        let mut active = self.start_phase(
+            PLANNED_MOVE_PHASE_NAME,
+            ExpectedTicketMovement::Move,
+            "An operator moves the service to the other site.",
+        )?;
         active.phase.prediction = OutagePrediction {
             typical: typical_outage(&plan, self.first_start_duration) + CLIENT_REQUEST_INTERVAL / 2,
             max: outage + 2 * CLIENT_REQUEST_INTERVAL,
@@ -285,7 +301,7 @@ impl PhaseRunner {
         let active = self.start_phase(
             "arbitrator lost",
             ExpectedTicketMovement::Stay,
-            "zurich is killed, then back",
+            "The arbitrator crashes, and starts again later.",
         )?;
         self.sleep_jitter().await;
         self.cluster.kill_member(ARBITRATOR_INDEX)?;
@@ -299,8 +315,12 @@ impl PhaseRunner {
     }
 
     async fn run_agent_kill_phase(&mut self) -> Result<(), DemoError> {
-        let active =
-            self.start_takeover_phase("agent killed", "SIGKILL to the holder's agent").await?;
+        let active = self
+            .start_takeover_phase(
+                "agent killed",
+                "Tierce crashes at the serving site, and leaves the service running.",
+            )
+            .await?;
         let from = active.initial_holder_response.site_index;
         self.sleep_jitter().await;
         self.cluster.kill_member(from)?;
@@ -317,7 +337,7 @@ impl PhaseRunner {
     }
 
     async fn run_agent_freeze_phase(&mut self) -> Result<(), DemoError> {
-        let description = "SIGSTOP to the holder's agent for 3 T";
+        let description = "Tierce hangs at the serving site, and wakes up later.";
         let active = self.start_takeover_phase("agent frozen", description).await?;
         let from = active.initial_holder_response.site_index;
         self.sleep_jitter().await;
@@ -371,11 +391,7 @@ impl PhaseRunner {
         description: &str,
     ) -> Result<ActiveDemoPhase, DemoError> {
         let (holder, from) = (self.latest_holder_response()?, MonotonicTime::now());
-        let number = self.phase_reports.len() + 1;
-        let serves = format!("{} serves, term {}", SITES[holder.site_index], holder.term);
-        let description =
-            if description.is_empty() { String::new() } else { format!(": {description}") };
-        self.log_event(EventCategory::Phase, format!("{number} {name}{description} ({serves})"));
+        self.announce_phase(name, description);
         let reason = "one period of the client".to_owned();
         let to = if expect == ExpectedTicketMovement::Move {
             other_site(holder.site_index)
@@ -490,6 +506,21 @@ impl PhaseRunner {
             },
             &self.timeline,
         );
+        self.record_phase(report, SITES[active.initial_holder_response.site_index]);
+    }
+
+    pub(super) fn announce_phase(&self, name: &str, description: &str) {
+        let text = format!("{}. {name}: {description}", self.phase_reports.len() + 1);
+        if self.is_narrated {
+            Timeline::print_raw(&format!("\n{text}\n"));
+        }
+        self.log_event(EventCategory::Phase, text);
+    }
+
+    pub(super) fn record_phase(&mut self, report: PhaseReport, previous_site: &str) {
+        if self.is_narrated {
+            Timeline::print_raw(&describe_result(&report, previous_site));
+        }
         report.log_result(&self.timeline);
         self.phase_reports.push(report);
     }
@@ -518,6 +549,25 @@ impl PhaseRunner {
                 .all(|s| is_cluster_ready(s) && held(s) && copy_states(s).is_some_and(follows))
         })
         .await
+    }
+
+    pub(super) async fn wait_until(
+        &self,
+        description: &str,
+        reached: impl AsyncFn() -> bool,
+    ) -> Result<(), DemoError> {
+        let started_at = MonotonicTime::now();
+        while !reached().await {
+            if MonotonicTime::now().duration_since(started_at) > self.step_timeout() {
+                return Err(DemoError(format!("timed out waiting for {description}")));
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn step_timeout(&self) -> Duration {
+        CLUSTER_SETTLE_TIMEOUT + self.timing().promise * 4
     }
 
     async fn wait_for_status(

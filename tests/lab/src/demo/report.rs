@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::client::ClientObservations;
 use super::cluster::SITES;
 use super::limits::CLIENT_REQUEST_INTERVAL;
+use super::nodes::{NODES, NodeScenario};
 use super::phases::PhaseRunner;
 use tierce_output::evidence::analysis;
 use tierce_output::evidence::clock::to_fractional_ms;
@@ -12,12 +13,14 @@ use tierce_output::evidence::report::{
     DEMO_REPORT_KIND, DRILL_REPORT_KIND, DemoTrafficCounts, Report,
 };
 use tierce_output::evidence::score::{Score, ScoreInputs};
+use tierce_output::evidence::timeline::Timeline;
 use tierce_output::lab_run::LabRunSpec;
 
 /// `stopped_early` is the error that prevented the remaining phases, if any.
 pub(super) fn build_report(
     runner: &PhaseRunner,
     plan: &LabRunSpec,
+    nodes: Option<&NodeScenario>,
     stopped_early: Option<String>,
 ) -> Report {
     let observations: ClientObservations = runner.observations.lock().clone();
@@ -42,6 +45,9 @@ pub(super) fn build_report(
     "The client asks the name server before every record, every 10 ms; the witness asks both \
      sites all the time."
         .clone_into(&mut report.answers_legend);
+    if let Some(nodes) = nodes {
+        add_node_observations(&mut report, nodes, &runner.timeline);
+    }
     report.period_ms = to_fractional_ms(CLIENT_REQUEST_INTERVAL);
     report.seed = Some(plan.seed);
     report.profile = Some(runner.profile.as_str().to_owned());
@@ -54,9 +60,23 @@ pub(super) fn build_report(
         plan.rerun_command(&std::env::args_os().next().unwrap_or_default().to_string_lossy());
     report.record_end_of_run(&runner.timeline);
     report.score = Some(compute_score(&report));
-    report.decide_verdict(plan.phase_count());
+    // Only the demo has the scenario with nodes.
+    report.decide_verdict(plan.phase_count() + usize::from(!plan.is_drill));
     plan.expectations.evaluate_into_report(&mut report);
     report
+}
+
+/// The nodes run a service of their own, so its instances are compared only with each other.
+fn add_node_observations(report: &mut Report, nodes: &NodeScenario, timeline: &Timeline) {
+    let mut spans = analysis::instance_spans(&nodes.responses);
+    report.overlap_ms += to_fractional_ms(analysis::total_overlap(&spans));
+    for span in &mut spans {
+        span.site_index += report.sites.len();
+    }
+    report.sites.extend(NODES.map(str::to_owned));
+    report.add_instances(&spans, timeline);
+    report.answers_ms.extend(nodes.responses.iter().map(|r| timeline.offset_ms(r.received_at)));
+    report.answers_legend += " The last phase watches another service, on the nodes of london.";
 }
 
 fn timing_parameters(runner: &PhaseRunner) -> BTreeMap<String, serde_json::Value> {

@@ -25,11 +25,11 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::cluster::clean_up_after_demo_exits;
 use super::limits::{
     DEMO_EXIT_POLL_INTERVAL, MAX_QUEUED_WRITES, SERVICE_MONITOR_TIMEOUT, SERVICE_START_TIMEOUT,
     SERVICE_STOP_TIMEOUT,
 };
+use super::processes::clean_up_after_demo_exits;
 use super::stores::{RecordWriter, StoreEndpoint};
 use tierce_output::evidence::clock::MonotonicTime;
 
@@ -46,11 +46,11 @@ const OCF_METADATA_XML: &str = r#"<?xml version="1.0"?>
 <longdesc lang="en">The service of tierce demo.</longdesc>
 <shortdesc lang="en">tierce demo</shortdesc>
 <parameters>
-<parameter name="program" required="1"><content type="string"/></parameter>
-<parameter name="listen" required="1"><content type="string"/></parameter>
-<parameter name="pidfile" required="1"><content type="string"/></parameter>
-<parameter name="owner" required="1"><content type="integer"/></parameter>
-<parameter name="store" required="1"><content type="string"/></parameter>
+<parameter name="program"><content type="string"/></parameter>
+<parameter name="listen"><content type="string"/></parameter>
+<parameter name="pidfile"><content type="string"/></parameter>
+<parameter name="owner"><content type="integer"/></parameter>
+<parameter name="store"><content type="string"/></parameter>
 <parameter name="postgresql"><content type="string"/></parameter>
 </parameters>
 <actions>
@@ -75,7 +75,7 @@ pub(crate) struct ServiceArgs {
     /// The demo's PID. The service exits when that process does.
     #[arg(long, env = "OCF_RESKEY_owner")]
     owner: Option<i32>,
-    /// The address of this site's store.
+    /// The address of this site's store. Without one, the service acknowledges no write.
     #[arg(long, env = "OCF_RESKEY_store")]
     store: Option<SocketAddr>,
     /// The directory of the servers, if the store is PostgreSQL.
@@ -147,6 +147,7 @@ impl DemoService<'_> {
         let Ok(program) = std::env::current_exe() else { return OCF_ERR_GENERIC };
         let spawned = Command::new(program)
             .args(argv)
+            .args(["--site", &self.args.site])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -240,15 +241,15 @@ impl DemoService<'_> {
                 format!("ok {n} {site} {term} {} {} {pid}", started_at.0, MonotonicTime::now().0);
             let _ = reply_socket.send_to(reply.as_bytes(), to); // the client may be gone
         });
-        let address = self.args.store.ok_or(ErrorKind::InvalidInput)?;
-        let database = StoreEndpoint { address, postgresql_dir: self.args.postgresql.clone() };
+        let postgresql_dir = self.args.postgresql.clone();
+        let database = self.args.store.map(|address| StoreEndpoint { address, postgresql_dir });
         // Write on another thread, so that the witness gets responses while a commit blocks.
         let (queue, records) = sync_channel(MAX_QUEUED_WRITES);
         let acknowledge = reply.clone();
         std::thread::spawn(move || {
             let mut writer: Option<RecordWriter> = None;
             for (n, from) in records {
-                writer = writer.or_else(|| database.open_writer().ok());
+                writer = writer.or_else(|| database.as_ref()?.open_writer().ok());
                 match writer.as_mut().map(|write| write(n)) {
                     Some(Ok(())) => acknowledge(n, from),
                     _ => writer = None,

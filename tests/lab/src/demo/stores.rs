@@ -115,8 +115,10 @@ impl SiteStores {
 
     pub(super) fn describe_loss_bound(&self) -> String {
         match self.max_lost_records {
-            0 => "commits wait for the other site, so a failover may lose nothing".to_owned(),
-            n => format!("replication is asynchronous, and a failover may lose {n} records"),
+            0 => "Each write waits for the other site, so a failover must lose none.".to_owned(),
+            n => format!(
+                "The sites copy writes in the background, so a failover may lose up to {n}."
+            ),
         }
     }
 }

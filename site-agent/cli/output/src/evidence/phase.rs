@@ -51,7 +51,8 @@ pub struct OutagePrediction {
 impl OutagePrediction {
     pub fn describe(&self) -> String {
         let (typical, max) = (self.typical.as_millis(), self.max.as_millis());
-        format!("predicted: {typical} ms, at most {max} ms ({})", self.max_explanation)
+        let basis = &self.max_explanation;
+        format!("predicted: {typical} ms; limit: {max} ms ({basis}) plus the allowance")
     }
 }
 
@@ -184,9 +185,12 @@ impl PhaseReport {
     pub fn log_result(&self, timeline: &Timeline) {
         let mark = if self.passed { "ok" } else { "FAILED" };
         let mut text = format!(
-            "{mark}: {:.0} ms without service (predicted {:.0}, at most {:.0} + {:.0} allowance), \
-             {} serves, term {}",
-            self.rto_ms, self.predicted_ms, self.bound_ms, self.allowance_ms, self.site, self.term
+            "{mark}: {:.0} ms without service (predicted {:.0}, limit {:.0}), {} serves, term {}",
+            self.rto_ms,
+            self.predicted_ms,
+            self.bound_ms + self.allowance_ms,
+            self.site,
+            self.term
         );
         if let Some(WriteStats { lost: Some(lost @ 1..), loss_window_ms: lost_ms, .. }) =
             self.writes

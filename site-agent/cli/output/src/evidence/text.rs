@@ -82,37 +82,25 @@ fn write_phases(out: &mut String, report: &Report) {
     }
     let width =
         report.phases.iter().map(|phase| phase.name.chars().count()).max().unwrap_or(0).max(16);
-    // If writes were checked, show the lost ones in place of the allowance column. The allowance is
-    // the same for all phases, so it is then printed once below the table.
-    let has_writes = report.phases.iter().any(|phase| phase.writes.is_some());
-    let last_column = if has_writes { "writes lost" } else { "allowance" };
     let _ = writeln!(
         out,
-        "\n{:<width$}  {:<15}  {:>15}  {:>9}  {:>9}  {last_column:>13}  result",
-        "phase", "served by", "without service", "predicted", "at most"
+        "\n{:<width$}  {:<15}  {:>15}  {:>9}  {:>9}  {:>13}  result",
+        "phase", "served by", "without service", "predicted", "limit", "writes lost"
     );
     for phase in &report.phases {
         let place = escape_controls(&format!("{}, term {}", phase.site, phase.term));
-        let last_column = if has_writes {
-            phase.format_lost_writes()
-        } else {
-            format!("{:.0} ms", phase.allowance_ms)
-        };
         let _ = writeln!(
             out,
-            "{:<width$}  {place:<15}  {:>12.0} ms  {:>6.0} ms  {:>6.0} ms  {last_column:>13}  {}",
+            "{:<width$}  {place:<15}  {:>12.0} ms  {:>6.0} ms  {:>6.0} ms  {:>13}  {}",
             escape_controls(&phase.name),
             phase.rto_ms,
             phase.predicted_ms,
-            phase.bound_ms,
+            phase.bound_ms + phase.allowance_ms,
+            phase.format_lost_writes(),
             if phase.passed { "ok" } else { "FAILED" }
         );
     }
-    if has_writes {
-        let allowance_ms = report.phases[0].allowance_ms;
-        let _ =
-            writeln!(out, "allowance for a busy machine: {allowance_ms:.0} ms beyond \"at most\"");
-    }
+    let _ = writeln!(out, "a limit is the predicted worst case plus the allowance for other load");
     for phase in report.phases.iter().filter(|phase| !phase.milestones.is_empty()) {
         let _ = writeln!(out, "\n{}, after", escape_controls(&phase.name));
         for milestone in &phase.milestones {

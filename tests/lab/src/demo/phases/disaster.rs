@@ -1,7 +1,5 @@
 //! Rehearses docs/how-to/disaster.md, from the loss of two members to a rebuilt cluster.
 
-use std::time::Duration;
-
 use tierce_api::control::{ControlOp, Participation};
 use tierce_output::evidence::clock::MonotonicTime;
 use tierce_output::evidence::query::{call_daemon, fetch_status};
@@ -10,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{ExpectedTicketMovement, PhaseRunner, other_site};
 use crate::demo::cluster::{ARBITRATOR_INDEX, DemoError, MEMBER_NAMES};
-use crate::demo::limits::{CLUSTER_SETTLE_TIMEOUT, DAEMON_REQUEST_TIMEOUT, STATUS_POLL_INTERVAL};
+use crate::demo::limits::{DAEMON_REQUEST_TIMEOUT, STATUS_POLL_INTERVAL};
 
 impl PhaseRunner {
     pub(super) async fn run_disaster_phases(&mut self) -> Result<(), DemoError> {
@@ -27,7 +25,7 @@ impl PhaseRunner {
     }
 
     async fn run_go_alone_phase(&mut self, lost: usize) -> Result<(), DemoError> {
-        let description = "the holder and the arbitrator are lost";
+        let description = "The serving site and the arbitrator are lost.";
         let active = self.start_takeover_phase("disaster", description).await?;
         self.sleep_jitter().await;
         for member in [ARBITRATOR_INDEX, lost] {
@@ -57,8 +55,11 @@ impl PhaseRunner {
         lost: usize,
         order: [usize; 2],
     ) -> Result<(), DemoError> {
-        let active =
-            self.start_phase("old members return", ExpectedTicketMovement::Stay, "they must stop")?;
+        let active = self.start_phase(
+            "old members return",
+            ExpectedTicketMovement::Stay,
+            "They must stop.",
+        )?;
         for member in order {
             if member == order[1] && self.flip_coin() {
                 self.set_isolated(other_site(lost), true, "from the old members");
@@ -109,8 +110,11 @@ impl PhaseRunner {
         survivor: usize,
         order: [usize; 2],
     ) -> Result<(), DemoError> {
-        let active =
-            self.start_phase("rebuild", ExpectedTicketMovement::Stay, "the old members join anew")?;
+        let active = self.start_phase(
+            "rebuild",
+            ExpectedTicketMovement::Stay,
+            "The old members join anew.",
+        )?;
         for member in order {
             self.cluster.kill_member(member)?;
         }
@@ -152,24 +156,5 @@ impl PhaseRunner {
             sleep(STATUS_POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    async fn wait_until(
-        &self,
-        description: &str,
-        reached: impl AsyncFn() -> bool,
-    ) -> Result<(), DemoError> {
-        let started_at = MonotonicTime::now();
-        while !reached().await {
-            if MonotonicTime::now().duration_since(started_at) > self.step_timeout() {
-                return Err(DemoError(format!("timed out waiting for {description}")));
-            }
-            sleep(STATUS_POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    fn step_timeout(&self) -> Duration {
-        CLUSTER_SETTLE_TIMEOUT + self.timing().promise * 4
     }
 }

@@ -94,6 +94,8 @@ async fn freeze_serving_node(
     let failure = verify_fencing(runner, site, victim).await.err();
 
     let responses = responses.borrow();
+    let has_overlap = !analysis::total_overlap(&analysis::instance_spans(&*responses)).is_zero();
+    let overlap = has_overlap.then(|| "the service ran on two nodes at once".to_owned());
     let last_at_victim = responses.iter().rfind(|r| r.site_index == victim).unwrap_or(&first);
     let milestone = |at: MonotonicTime, node: usize, description: &str| Milestone {
         after_ms: to_fractional_ms(at.duration_since(started_at)),
@@ -115,7 +117,7 @@ async fn freeze_serving_node(
         longest_outage: analysis::longest_response_gap(&responses, started_at, ended_at),
         final_site: NODE_SITE.to_owned(),
         final_term: takeover.term,
-        failures: failure.iter().map(ToString::to_string).collect(),
+        failures: failure.iter().map(ToString::to_string).chain(overlap).collect(),
         milestones: vec![
             milestone(last_at_victim.instance_alive_at, victim, stop),
             milestone(takeover.received_at, takeover.site_index, "took its service over"),

@@ -14,8 +14,9 @@ pub const MAX_CLIENT_WAIT: Duration = Duration::from_hours(24);
 /// The time between progress messages to a waiting client. The first one is delayed as well, so
 /// quick commands send none.
 pub const PROGRESS_MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
-/// A grant waits this long for a ticket that is in agent.toml but not yet in the ledger.
-pub const TICKET_CREATION_TIMEOUT: Duration = Duration::from_secs(4);
+/// A grant waits this long for a ticket that is in agent.toml but not yet in the ledger. A new
+/// cluster needs about 4 s to elect a leader and create its tickets.
+pub const TICKET_CREATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The loss of a site is one ledger entry with events for all of its tickets. Logging them all
 /// would delay the starts of their resources. The history still records every event.
 pub const MAX_LOGGED_EVENTS_PER_ENTRY: usize = 64;

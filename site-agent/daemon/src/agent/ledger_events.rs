@@ -68,7 +68,7 @@ impl Agent {
                     self.record_alarm_with_dump(
                         "session-expired",
                         format!(
-                            "this site's session {session} expired: {tickets} tickets are lost"
+                            "this site's session {session} expired; lost tickets: {tickets}"
                         ),
                     );
                 }

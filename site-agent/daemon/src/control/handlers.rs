@@ -273,6 +273,7 @@ impl RequestContext<'_> {
         if self.shared.config().ticket(name.as_str()).is_none() {
             return Ok(());
         }
+        let mut next_progress_after = PROGRESS_MESSAGE_INTERVAL;
         loop {
             let wanted = name.clone();
             let missing = self.shared.member.inspect(move |m, _| {
@@ -297,6 +298,11 @@ impl RequestContext<'_> {
                          tickets"
                     ),
                 )));
+            }
+            if self.started_at.elapsed() >= next_progress_after {
+                next_progress_after += PROGRESS_MESSAGE_INTERVAL;
+                let text = format!("waiting for the ledger to create {name}");
+                let _ = self.progress.send(Reply::Progress { text }).await;
             }
             tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }

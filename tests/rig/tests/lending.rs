@@ -108,7 +108,7 @@ fn borrower_outlives_a_change_of_the_acting_node() {
     play_each_fault(&mut rig, &[BorrowerFault::StopAgent]);
     assert_eq!(rig.runs().len(), 1, "{}", rig.log_tails());
     move_to(&rig, 1);
-    assert_eq!(rig.wait("the next command", LendingRig::running_borrower).unwrap(), 1);
+    rig.wait("the next command", |rig| rig.running_borrower().filter(|b| *b == 1)).unwrap();
     assert_eq!(rig.overlap_since(MonoTime(0)), Duration::ZERO);
 }
 
@@ -310,6 +310,8 @@ fn reload_changes_lending_only_while_the_ticket_is_free() {
 
     let revoke = ControlOp::Revoke { name: TICKET.into(), note: String::new(), wait_ms: 20_000 };
     rig.call(0, &revoke).unwrap().unwrap();
+    // The other site judges a reload by its own copy of the ledger.
+    rig.wait("rome catches up", |rig| rig.call(1, &GetStatus { linear: true })?.ok()).unwrap();
     (0..2).for_each(|site| drop(reload(site, "\nlend =", "\n#lend =").unwrap()));
     rig.wait("113", |rig| (run_if_held(rig, 1, "true").0 == Some(113)).then_some(())).unwrap();
     (0..2).for_each(|site| drop(reload(site, "\n#lend =", "\nlend =").unwrap()));
@@ -319,18 +321,28 @@ fn reload_changes_lending_only_while_the_ticket_is_free() {
 
 #[test]
 fn daemon_in_a_container_ends_whichever_processes_are_frozen() {
+    // The container outlives the first two moves. The first process and the keeper are frozen last.
+    assert_moves_end_daemon_in_container(false, &[0, 1, 2]);
+}
+
+#[test]
+fn group_only_ends_daemon_of_a_frozen_first_process() {
+    assert_moves_end_daemon_in_container(true, &[1]);
+}
+
+fn assert_moves_end_daemon_in_container(is_group_only: bool, frozen_counts: &[usize]) {
     let lend = "{ stop-timeout = '1s' }";
     let Some(mut rig) = start(LeasePreset::THREE_SECONDS, lend, "") else { return };
-    serve_at_first_site(&mut rig, Workload::DaemonInContainer);
-    // The container outlives the first two moves. The first process and the keeper are frozen last.
-    for (site, frozen_count) in [(0, 0), (1, 1), (0, 2)] {
+    serve_at_first_site(&mut rig, Workload::DaemonInContainer { is_group_only });
+    for (site, &frozen_count) in (0..2).cycle().zip(frozen_counts) {
         let frozen = &rig.borrowers[site].processes()[1..][..frozen_count];
         let signal = |signal| frozen.iter().map(move |pid| nix::sys::signal::kill(*pid, signal));
         signal(Signal::SIGSTOP).for_each(Result::unwrap);
         move_to(&rig, 1 - site);
         let has_moved = |rig: &LendingRig| rig.borrowers[1 - site].witness.is_running();
         rig.wait("the next command", |rig| has_moved(rig).then_some(())).unwrap();
-        assert!(!rig.borrowers[site].witness.is_running());
+        // A witness counts as running for a moment after its end. The overlap below is exact.
+        wait_for("the old command's end", TIMEOUT, || !rig.borrowers[site].witness.is_running());
         signal(Signal::SIGCONT).for_each(drop);
     }
     assert_eq!(rig.overlap_since(MonoTime(0)), Duration::ZERO);

@@ -54,13 +54,15 @@ impl Launcher {
             .and_then(|_| set_child_subreaper(true))
             .map_err(Error::system("cannot adopt orphans"))?;
         let foreign_children = if Self::reap_orphans() { list_children() } else { Vec::new() };
-        let isolation = if is_group_only {
+        let isolation = if is_group_only && is_first_process() {
+            Isolation::Container { anchor: None }
+        } else if is_group_only {
             Isolation::Group
         } else {
             match try_isolation(Isolation::Namespace) {
                 Ok(isolation) => isolation,
                 Err(_) if is_first_process() => spawn_anchor()
-                    .and_then(|anchor| try_isolation(Isolation::Container { anchor }))
+                    .and_then(|anchor| try_isolation(Isolation::Container { anchor: Some(anchor) }))
                     .map_err(Error::Untethered)?,
                 Err(error) => return Err(Error::Uncontained(error.to_string())),
             }

@@ -52,7 +52,8 @@ pub(crate) enum Isolation {
     Namespace,
     /// The supervisor is the first process of a container that allows no further namespace.
     Container {
-        anchor: Pid,
+        /// `None` with `--group-only`, which does without a [`Tether`].
+        anchor: Option<Pid>,
     },
     Group,
 }
@@ -61,17 +62,20 @@ impl Isolation {
     pub(crate) fn to_argument(self) -> String {
         match self {
             Self::Namespace => "namespace".to_owned(),
-            Self::Container { anchor } => format!("container={anchor}"),
+            Self::Container { anchor: Some(anchor) } => format!("container={anchor}"),
+            Self::Container { anchor: None } => "container".to_owned(),
             Self::Group => "group".to_owned(),
         }
     }
 
     fn parse_argument(argument: &str) -> Option<Self> {
         match argument.strip_prefix("container=") {
-            Some(anchor) => Some(Self::Container { anchor: Pid::from_raw(anchor.parse().ok()?) }),
-            None => {
-                [Self::Namespace, Self::Group].into_iter().find(|i| i.to_argument() == argument)
+            Some(anchor) => {
+                Some(Self::Container { anchor: Some(Pid::from_raw(anchor.parse().ok()?)) })
             }
+            None => [Self::Namespace, Self::Container { anchor: None }, Self::Group]
+                .into_iter()
+                .find(|i| i.to_argument() == argument),
         }
     }
 }
@@ -163,7 +167,7 @@ fn keep(isolation: Isolation, instructions: File, command: &[OsString]) -> io::R
     let (is_in_container, outer_pid) = (getppid() == Pid::from_raw(1), getpid());
     let tether = match isolation {
         Isolation::Namespace => enter_namespaces().map(|()| None)?,
-        Isolation::Container { anchor } => Some(Tether::attach(anchor)?),
+        Isolation::Container { anchor } => anchor.map(Tether::attach).transpose()?,
         Isolation::Group => None,
     };
     let (lifeline, lifeline_writer) = pipe2(OFlag::O_CLOEXEC)?;
@@ -183,7 +187,7 @@ fn keep(isolation: Isolation, instructions: File, command: &[OsString]) -> io::R
         return reap(isolation, &signals.into(), &child_exits, command);
     };
     let mut signal_writer = File::from(signal_writer);
-    let sweeps_container = tether.is_some() && !command.is_empty();
+    let sweeps_container = matches!(isolation, Isolation::Container { .. }) && !command.is_empty();
     let result = (|| loop {
         let sweep_at = sweeps_container.then(|| kill_at.minus(SWEEP_LEAD));
         wait_until_readable(&instructions, &child_exits, sweep_at)?;

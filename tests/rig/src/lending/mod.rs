@@ -42,7 +42,7 @@ pub enum Workload {
     /// Forks twice, leaves its session, and ignores SIGTERM.
     Daemon,
     /// The same, below a wrapper that is the first process of a container and has no namespace.
-    DaemonInContainer,
+    DaemonInContainer { is_group_only: bool },
 }
 
 #[derive(Debug)]
@@ -216,7 +216,8 @@ impl LendingRig {
             let ttl = format!("--ttl={}", ETCD_LEASE.as_secs());
             command.args(["--endpoints", &etcd_url(), "lock", &ttl, TICKET]);
         }
-        if workload == Workload::DaemonInContainer {
+        if let Workload::DaemonInContainer { is_group_only } = workload {
+            command.args(is_group_only.then_some("--group-only"));
             let wrapper = std::mem::replace(&mut command, Command::new("unshare"));
             command.args(["--pid", "--fork", "--mount-proc"]).arg(wrapper.get_program());
             // A capability keeps the wrapper from making a user namespace.
@@ -226,7 +227,7 @@ impl LendingRig {
         command.env("OCF_RESKEY_log", witness.log_path()).arg("--");
         match workload {
             Workload::Plain => command.arg(self.path("witness")).arg("serve"),
-            Workload::Daemon | Workload::DaemonInContainer => command
+            Workload::Daemon | Workload::DaemonInContainer { .. } => command
                 .args(["sh", "-c", "trap '' TERM; (setsid \"$0\" serve &); exec sleep infinity"])
                 .arg(self.path("witness")),
         };

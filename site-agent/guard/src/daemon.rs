@@ -117,6 +117,8 @@ pub struct Daemon {
     is_realtime: bool,
     dropped_packet_count: u64,
     may_exit_while_guarding: bool,
+    /// An exit signal was refused, and no agent has been connected since.
+    is_exit_deferred: bool,
     socket_path: PathBuf,
     _instance_lock: Flock<File>,
 }
@@ -206,6 +208,7 @@ impl Daemon {
             is_realtime: realtime,
             dropped_packet_count: 0,
             may_exit_while_guarding: options.may_exit_while_guarding,
+            is_exit_deferred: false,
             socket_path: options.socket.clone(),
             _instance_lock: lock,
         };
@@ -252,7 +255,8 @@ impl Daemon {
         }
         self.handle_input(Input::Tick);
         let exit = self.self_fence_if_due_and_poll_exit();
-        let may_exit = (exit_signalled || exit) && self.try_begin_shutdown();
+        let may_exit =
+            (self.take_deferred_exit() || exit_signalled || exit) && self.try_begin_shutdown();
         if self.sbd.as_ref().map_or(may_exit, |sbd| sbd.lock_policy().can_disarm()) {
             self.shut_down();
             return Ok(LoopControl::Exit);

@@ -21,7 +21,7 @@
 //!   may restart in time.
 //! - While it guards anything, the guard refuses SIGTERM and SIGINT and logs that. Stop the agent
 //!   first. `--force` overrides this and leaves the node unguarded. A watchdog device then keeps
-//!   running, and resets the node.
+//!   running, and resets the node. Without an agent, it exits after it has stopped the last ticket.
 //! - A guard that was itself delayed past the time for the last resort first reads the renewals
 //!   that wait in its socket. It resets the node only if none of them helps.
 //! - The last resort is skipped if all resources of the ticket are contained and have no process.

@@ -498,6 +498,22 @@ fn sigterm_is_refused_while_guarding_unless_forced() {
 }
 
 #[test]
+fn guard_without_agent_follows_refused_sigterm_after_its_stop() {
+    let mut fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    let marker = fixture.file_path("stopped");
+    agent.set_stop_script(1, &format!(": >{}", marker.display()));
+    agent.arm(1, 7, lease_starting_at(boottime_now()));
+    drop(agent);
+    wait_for("the agent's end", WAIT_TIMEOUT, || {
+        !fixture.event_timestamps("agent-gone").is_empty()
+    });
+    send_signal(fixture.guard.pid(), libc::SIGTERM);
+    wait_for("the guard's exit", WAIT_TIMEOUT, || !fixture.guard.is_alive());
+    assert!(marker.exists(), "the guard stops the ticket first");
+}
+
+#[test]
 fn kill_last_resort_kills_only_registered_groups() {
     let fixture = GuardFixture::with_last_resort(tempfile::tempdir().unwrap(), "kill", &[]);
     let (mut victim, mut bystander) = (spawn_dummy_service(), spawn_dummy_service());

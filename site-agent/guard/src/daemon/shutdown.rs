@@ -28,8 +28,7 @@ impl Daemon {
     ///
     /// A guard with a watchdog keeps its program, because a slow start would reset the machine.
     fn exec_new_program(&mut self) {
-        let has_agent = self.clients.iter().flatten().any(|c| c.role == Some(ClientRole::Agent));
-        if !has_agent
+        if !self.has_agent()
             || self.watchdog_timeout.is_some()
             || !program::is_replaced(std::process::id())
         {
@@ -55,6 +54,20 @@ impl Daemon {
         }
     }
 
+    fn has_agent(&self) -> bool {
+        self.clients.iter().flatten().any(|client| client.role == Some(ClientRole::Agent))
+    }
+
+    /// A machine's shutdown sends one signal, and then waits long. So a guard without an agent
+    /// follows a refused signal as soon as it has stopped the last ticket.
+    pub(super) fn take_deferred_exit(&mut self) -> bool {
+        self.is_exit_deferred = self.is_exit_deferred && !self.has_agent();
+        self.is_exit_deferred
+            && self.state_machine.guarded_count() == 0
+            && self.state_machine.ticket_counts().reset_requested == 0
+            && std::mem::take(&mut self.is_exit_deferred)
+    }
+
     pub(super) fn try_begin_shutdown(&mut self) -> bool {
         let guarded_count = self.state_machine.guarded_count();
         if guarded_count == 0 || self.may_exit_while_guarding {
@@ -68,6 +81,7 @@ impl Daemon {
             }
             return may_close;
         }
+        self.is_exit_deferred = !self.has_agent();
         self.log.warn(
             "refusing to exit",
             format_args!(

@@ -1,5 +1,5 @@
 use super::*;
-use tierce_tests::fuzz;
+use tierce_tests::{fuzz, golden};
 
 fn sample_lease() -> Lease {
     Lease { stop_at: BootTime(3), deadline: BootTime(u64::MAX - 1) }
@@ -186,5 +186,45 @@ fn decode_rejects_every_truncation() {
     let frame = Frame::encode_arm(1, &[entry; MAX_BATCH_ENTRIES]).unwrap();
     for cut in 0..frame.as_bytes().len() {
         assert!(Request::decode(&frame.as_bytes()[..cut]).is_err(), "cut at {cut}");
+    }
+}
+
+/// A guard with a watchdog keeps running while its agent is upgraded.
+#[test]
+fn packets_match_golden_bytes() {
+    use InterventionKind::{Reset, StopFailed, StopStarted, Stopped};
+    let directory = TicketDirectory { owner_hash: 3, ticket_hash: 4 };
+    let mut frames = vec![
+        Frame::encode_hello(1, ClientRole::Observer, 2),
+        Frame::encode_set_ticket_dir(1, Ticket(2), None),
+        Frame::encode_set_ticket_dir(1, Ticket(2), Some(directory)),
+        Frame::encode_ring_report(1, SbdRingReport::Quorate(BootTime(2))),
+        Frame::encode_ring_report(1, SbdRingReport::Left),
+        Frame::encode_ring_report(1, SbdRingReport::ResetRequested),
+        Frame::encode_status_reply(&Status {
+            seq: 5,
+            pid: 6,
+            armed_count: 7,
+            stopping_count: 8,
+            reset_requested_count: 9,
+            watchdog_margin_ms: 10,
+            watchdog_timeout_ms: 11,
+            last_resort_code: 3,
+            is_memory_locked: true,
+            is_realtime: false,
+            sbd: Some(SbdStatus { disk_count: 2, has_hardware_watchdog: true }),
+            earliest_due_times: sample_lease(),
+            dropped_packet_count: 12,
+        }),
+    ];
+    let events = [StopStarted, Stopped, StopFailed, Reset];
+    frames.extend(events.map(|kind| Frame::encode_event(kind, Ticket(5), Term(6))));
+    let packets: Vec<_> = frames.iter().map(Frame::as_bytes).collect();
+    golden::assert_same_bytes("bytes/guard-other.hex", &packets);
+    golden::assert_same_bytes("bytes/guard-requests.hex", &sample_request_packets());
+    golden::assert_same_bytes("bytes/guard-replies.hex", &sample_reply_packets());
+    let codes = AckCode::ALL.map(|code| format!("{} {code:?}", code as u16));
+    for (at, code) in golden::lines("bytes/guard-codes.txt", || codes.to_vec()) {
+        assert!(codes.contains(&code), "{at}: {}", golden::ADVICE);
     }
 }

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use crate::error::NodeRuntimeError;
 use crate::limits::MIN_RECURRING_OPERATION_INTERVAL;
 use crate::settings::NodeSettings;
+use crate::ticket_resources::lock_resource;
 
 /// The Pacemaker feature set that is reported to resource agents. They infer from it which options
 /// commands such as `crm_attribute` support.
@@ -112,6 +113,12 @@ pub async fn run_manual_action(
             .iter()
             .map(|(name, value)| (name.clone(), value.clone())),
     );
+    // The node must not repair an address before this stop has removed the guard's record.
+    let (runtime_dir, timeout) = (node_settings.runtime_dir(), context.timeout.unwrap_or_default());
+    let _lock = match action {
+        Action::Stop => lock_resource(&runtime_dir, &spec.id, timeout).await,
+        _ => None,
+    };
     Ok(action_executor.executor.run(spec, action, &context).await)
 }
 

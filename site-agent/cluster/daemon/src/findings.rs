@@ -180,10 +180,12 @@ pub fn non_secret_identifiers(doc: &Document) -> Vec<String> {
     named.chain(nodes).chain(interfaces).map(str::to_owned).collect()
 }
 
+pub(crate) const ADDRESS_AGENT_TYPES: [&str; 2] = ["IPaddr", "IPaddr2"];
+
 /// Returns the id and address of each `IPaddr` or `IPaddr2` resource.
 pub(crate) fn ip_address_resources(doc: &Document) -> impl Iterator<Item = (&str, IpAddr)> {
     let resources = config_section_descendants(doc, "resources")
-        .filter(|e| matches!(e.attr("type"), Some("IPaddr" | "IPaddr2")));
+        .filter(|e| e.attr("type").is_some_and(|agent| ADDRESS_AGENT_TYPES.contains(&agent)));
     resources.flat_map(|rsc| {
         let pairs = rsc.descendants().filter(|pair| pair.attr("name") == Some("ip"));
         pairs.filter_map(move |pair| Some((rsc.id()?, pair.attr("value")?.parse().ok()?)))

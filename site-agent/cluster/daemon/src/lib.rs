@@ -6,6 +6,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `cli` | the command line of `tierce-site-node` |
 //! | `handle` | sends commands to the node's task |
 //! | `task` | carries out the node's effects, and returns the results to it |
 //! | `actions` | runs resource operations through the executor, and repeats recurring ones |
@@ -36,10 +37,10 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 pub mod agent;
-pub mod carrier;
 pub mod commands;
 pub mod control;
 pub mod findings;
+pub mod interfaces;
 pub mod inventory;
 pub mod limits;
 pub mod metrics;
@@ -57,6 +58,7 @@ pub mod view;
 mod actions;
 mod alerts;
 mod arbitrator;
+mod cli;
 mod ctdb_lock;
 mod devices;
 mod error;
@@ -70,7 +72,7 @@ mod ticket_resources;
 mod tie;
 
 pub use actions::run_manual_action;
-pub use ctdb_lock::run_ctdb_lock_helper;
+pub use cli::run_command_line;
 pub use devices::{fencing_config_errors, parse_fence_devices};
 pub use error::NodeRuntimeError;
 pub use handle::{NodeCommand, NodeHandle};

@@ -34,10 +34,12 @@ impl RepairEvent {
     }
 }
 
-/// Finds the resource that has the gate's address as a parameter, and returns its first ticket.
-/// `None` if the repair does not concern a gate.
-pub(crate) fn ticket_for_repaired_address_gate(doc: &Document, repair: &Repair) -> Option<String> {
-    let RepairSubject::Gate(address) = repair.subject else { return None };
+/// Finds the resource that has the repaired address as a parameter, and returns its first ticket.
+/// `None` if the repair concerns neither an address nor its gate.
+pub(crate) fn ticket_for_repaired_address(doc: &Document, repair: &Repair) -> Option<String> {
+    let (RepairSubject::Gate(address) | RepairSubject::Address(address)) = repair.subject else {
+        return None;
+    };
     let is_address =
         |pair: &Element<'_>| pair.attr("value").is_some_and(|value| value.parse() == Ok(address));
     let pairs = doc.root().descendants().filter(is_address);

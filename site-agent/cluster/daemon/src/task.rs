@@ -1,6 +1,7 @@
 //! The node's event loop. It executes the effects of the sans-I/O `Node` and feeds the results
 //! back.
 
+mod address_repair;
 mod adopt;
 mod cib_writer;
 mod dump;
@@ -106,6 +107,9 @@ struct NodeTask {
     recurring_operation_tasks: BTreeMap<RecurringOperationKey, AbortHandle>,
     in_flight_operations: InFlightOperations,
     running_resources: RunningResources,
+    /// Each recent attempt to restore an address, and until when it counts, on `CLOCK_BOOTTIME`.
+    address_repair_attempts: Vec<(std::net::IpAddr, Duration)>,
+    resources_under_repair: BTreeSet<String>,
     stray_search: StrayResourceSearch,
     /// Maps the transport's tag of each undelivered message to the tag that `node` assigned.
     message_tags_by_transport_tag: BTreeMap<u64, u64>,
@@ -308,6 +312,12 @@ impl NodeTask {
             self.reply_senders_by_request_id.insert(self.last_request_id, reply);
         }
         self.last_request_id
+    }
+
+    /// Returns an id for work that the coordinator has not ordered. The coordinator's own ids count
+    /// upwards from the ring's number.
+    fn allocate_local_call_id(&mut self) -> u64 {
+        u64::MAX - self.allocate_request_id(None)
     }
 
     /// Submits the changes without waiting for a response.

@@ -43,7 +43,11 @@ pub fn resource_record_for_operation(operation: &Operation) -> ResourceRecord {
     }
 }
 
-async fn lock_resource(runtime_dir: &Path, rsc: &str, timeout: Duration) -> Option<impl Sized> {
+pub(crate) async fn lock_resource(
+    runtime_dir: &Path,
+    rsc: &str,
+    timeout: Duration,
+) -> Option<impl Sized> {
     let lock_dir = runtime_dir.join("turns");
     fs::create_dir_all(&lock_dir).ok()?;
     lock_with_timeout(&lock_dir.join(rsc), timeout).await

@@ -16,7 +16,8 @@ use tierce_cib::xml::Document;
 use crate::Error;
 use crate::action::Task;
 use crate::constraints;
-use crate::model::TicketState;
+use crate::history::OperationRecord;
+use crate::model::{OnFail, TicketState};
 use crate::plan::{Plan, compute_plan, normalize_cib};
 use crate::unpack::{self, UnpackedCluster};
 
@@ -49,6 +50,20 @@ impl<'a> PreparedCluster<'a> {
 
     pub fn set_ticket(&mut self, name: &str, granted: bool, standby: bool) {
         self.cluster.tickets.insert(Cow::Owned(name.to_owned()), TicketState { granted, standby });
+    }
+
+    /// True if the resource of `monitor` is managed and healthy on that node and on no other, and
+    /// a failure of the monitor would only restart it.
+    pub fn allows_local_repair(&self, monitor: &OperationRecord) -> bool {
+        let cluster = &self.cluster;
+        cluster.rsc_by_id.get(monitor.instance.as_str()).is_some_and(|&rsc| {
+            let options = cluster.effective_op_options(rsc, "monitor", monitor.interval_ms);
+            let (status, nodes) = (&cluster.status[rsc], cluster.running_nodes(rsc));
+            status.managed
+                && !status.failed
+                && options.on_fail == OnFail::Restart
+                && matches!(nodes[..], [node] if *cluster.nodes[node].name == *monitor.node)
+        })
     }
 
     /// Returns the agent and the required tickets of each configured resource, by resource id.

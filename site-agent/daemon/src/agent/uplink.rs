@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tierce_cib::xml::Document;
 use tierce_cluster::control::{NODE_CALL_TIMEOUT, call_node_async};
 use tierce_cluster::request::{GetCib, GetState};
-use tierce_cluster::{NodeState, carrier, findings};
+use tierce_cluster::{NodeState, findings, interfaces};
 use tierce_config::Config;
 use tierce_link::resolver::Resolver;
 use tierce_member::MemberHandle;
@@ -46,7 +46,7 @@ impl UplinkMonitor {
             let mut failed_probes = 0;
             while !cut_off_tx.is_closed() {
                 let targets = known_targets().unwrap_or_default();
-                failed_probes = if carrier::all_targets_lack_route_or_carrier(source, &targets) {
+                failed_probes = if interfaces::all_targets_lack_route_or_carrier(source, &targets) {
                     UPLINK_FAILED_PROBE_THRESHOLD.min(failed_probes + 1)
                 } else {
                     0

@@ -270,7 +270,7 @@ impl Node {
 
     /// Returns whether all the tickets that the operation requires allow it to start. Returns
     /// `None` if one is granted, but this node knows no valid lease for it yet.
-    fn tickets_allow_operation(&self, operation: &Operation, now: Duration) -> Option<bool> {
+    pub fn tickets_allow_operation(&self, operation: &Operation, now: Duration) -> Option<bool> {
         let mut allowed = Some(true);
         for ticket in &operation.required_tickets {
             match self.terms_by_granted_ticket.get(ticket) {

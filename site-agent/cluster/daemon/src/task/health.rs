@@ -18,7 +18,6 @@ use tokio::time::sleep;
 
 use super::protection::ProtectionCache;
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
-use crate::carrier;
 use crate::findings::{
     AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CLONED_PEER_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX,
     FENCE_DELAY_ATTR, FENCE_DEVICE_FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, NO_CARRIER_ATTR_PREFIX,
@@ -26,6 +25,7 @@ use crate::findings::{
     UNREADABLE_RESOURCE_RECORD_ATTR, UNREPAIRED_SETTING_ATTR, ip_address_resources,
     transient_attributes,
 };
+use crate::interfaces;
 use crate::limits::{
     CLONED_PEER_REPORT_DELAY, MISSING_AGENT_REPORT_DELAY, SBD_FAULT_REPORT_DELAY,
     SILENT_RING_LINK_REPORT_DELAY,
@@ -56,7 +56,7 @@ pub(super) struct HealthState {
 
 impl NodeTask {
     pub(super) fn record_repair(&mut self, mut repair: tierce_reconciler::Repair) {
-        let ticket = repairs::ticket_for_repaired_address_gate(self.node.cib(), &repair);
+        let ticket = repairs::ticket_for_repaired_address(self.node.cib(), &repair);
         repair.tickets.extend(ticket);
         let events = &mut self.health.recent_repairs;
         events.push(RepairEvent::new(&self.settings.node, &repair));
@@ -212,7 +212,7 @@ impl NodeTask {
         }
         health
             .carrier_check
-            .get_or_insert_with(|| spawn_blocking(carrier::addresses_without_carrier));
+            .get_or_insert_with(|| spawn_blocking(interfaces::addresses_without_carrier));
         if health.addresses_without_carrier.is_empty() {
             return Vec::new();
         }

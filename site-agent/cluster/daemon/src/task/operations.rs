@@ -9,8 +9,10 @@ use tierce_scheduler::{Operation, OperationResult, Task as OperationTask};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
+use super::address_repair::{AddressLoss, monitored_address, reports_missing_address};
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
 use crate::guard::{ArmError, ArmResultReceiver, GuardHandle};
+use crate::interfaces::wait_for_address_removal;
 use crate::{actions, ticket_resources};
 
 impl NodeTask {
@@ -57,6 +59,10 @@ impl NodeTask {
         self.alerts.track_pending_operation(call, &operation);
         if record.task == OperationTask::Stop {
             self.cancel_recurring_operations(&record.rsc);
+            // The coordinator knows nothing of a repair, so it would not interrupt one.
+            if self.resources_under_repair.remove(&record.rsc) {
+                self.action_executor.executor.cancel_actions(&record.rsc);
+            }
         }
         let mut slot = self.in_flight_operations.register(call, &record.rsc, record.task);
         if record.class == "stonith" {
@@ -198,6 +204,15 @@ impl NodeTask {
         leases.into_iter().map(|leases| guard.arm_ticket(leases)).collect()
     }
 
+    /// False if the monitor has been cancelled or replaced. Its task may have ended just before.
+    pub(super) fn is_monitor_registered(
+        &self,
+        key: &RecurringOperationKey,
+        task: tokio::task::Id,
+    ) -> bool {
+        self.recurring_operation_tasks.get(key).is_some_and(|current| current.id() == task)
+    }
+
     pub(super) fn spawn_recurring_operation(
         &mut self,
         key: RecurringOperationKey,
@@ -208,14 +223,35 @@ impl NodeTask {
         let (action_executor, operation) = (self.action_executor.clone(), Arc::clone(operation));
         let task_key = key.clone();
         let task = self.background_tasks.spawn(async move {
-            let result = actions::repeat_until_result_changes(
+            let (key, monitor_task_id) = (task_key, tokio::task::id());
+            let change = actions::repeat_until_result_changes(
                 action_executor,
                 Arc::clone(&operation),
                 last_rc,
                 first_delay,
-            )
-            .await;
-            BackgroundTaskOutcome::MonitorResultChanged { key: task_key, operation, result }
+            );
+            let result =
+                if let Some(address) = monitored_address(&operation).filter(|_| last_rc == 0) {
+                    let monitor_result = tokio::select! {
+                        result = change => Some(result),
+                        Ok(()) = wait_for_address_removal(address) => None,
+                    };
+                    match monitor_result {
+                        Some(result) if !reports_missing_address(&result) => result,
+                        monitor_result => {
+                            return BackgroundTaskOutcome::AddressLost(AddressLoss {
+                                address,
+                                key,
+                                monitor: operation,
+                                monitor_result,
+                                monitor_task_id,
+                            });
+                        }
+                    }
+                } else {
+                    change.await
+                };
+            BackgroundTaskOutcome::MonitorResultChanged { key, operation, result, monitor_task_id }
         });
         if let Some(previous) = self.recurring_operation_tasks.insert(key, task) {
             previous.abort();

@@ -9,6 +9,7 @@ use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Operation, OperationResult, Task as OperationTask};
 use tokio::sync::oneshot;
 
+use super::address_repair::AddressLoss;
 use super::{NodeTask, RecurringOperationKey, read_clock};
 use crate::error::NodeError;
 use crate::guard::GuardHandle;
@@ -43,6 +44,13 @@ pub(super) enum BackgroundTaskOutcome {
         key: RecurringOperationKey,
         operation: Arc<Operation>,
         result: OperationResult,
+        monitor_task_id: tokio::task::Id,
+    },
+    AddressLost(AddressLoss),
+    AddressRepairFinished {
+        call: u64,
+        loss: AddressLoss,
+        succeeded: bool,
     },
     FenceDeviceMonitored {
         device: String,
@@ -189,7 +197,20 @@ impl NodeTask {
                 ];
                 Input::UpdateStatus { request_id, changes }
             }
-            BackgroundTaskOutcome::MonitorResultChanged { key, operation, result } => {
+            BackgroundTaskOutcome::AddressLost(loss) => return self.start_address_repair(loss),
+            BackgroundTaskOutcome::AddressRepairFinished { call, loss, succeeded } => {
+                self.in_flight_operations.remove(call);
+                return self.finish_address_repair(loss, succeeded);
+            }
+            BackgroundTaskOutcome::MonitorResultChanged {
+                key,
+                operation,
+                result,
+                monitor_task_id,
+            } => {
+                if !self.is_monitor_registered(&key, monitor_task_id) {
+                    return;
+                }
                 self.log_changed_monitor_result(&operation, &result);
                 self.running_resources.note_operation_result(&operation, result.rc);
                 self.alerts.alert_on_operation_result(&operation, &result);

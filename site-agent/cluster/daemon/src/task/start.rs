@@ -114,6 +114,8 @@ impl NodeHandle {
             background_tasks: JoinSet::new(),
             recurring_operation_tasks: BTreeMap::new(),
             in_flight_operations: InFlightOperations::default(),
+            address_repair_attempts: Vec::new(),
+            resources_under_repair: BTreeSet::new(),
             stray_search: StrayResourceSearch::default(),
             message_tags_by_transport_tag: BTreeMap::new(),
             reply_senders_by_request_id: BTreeMap::new(),

@@ -176,8 +176,7 @@ impl NodeTask {
         }
         let reason = "it is lost, and no arbitrator breaks the tie";
         for node in nodes {
-            // The controller's call ids count upwards from the ring's number.
-            let call = u64::MAX - self.allocate_request_id(None);
+            let call = self.allocate_local_call_id();
             self.tie.fencings.insert(call, node.clone());
             self.start_fencing(call, node, &action, reason.to_owned());
         }

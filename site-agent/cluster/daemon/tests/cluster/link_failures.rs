@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use tierce_api::control::{ControlOp, TicketState};
-use tierce_cluster::carrier::all_targets_lack_route_or_carrier;
+use tierce_cluster::interfaces::all_targets_lack_route_or_carrier;
 use tierce_rig::net::{Namespace, VirtualNetwork};
 use tierce_rig::sites::{
     ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,

@@ -18,6 +18,5 @@ jobs:
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: cargo install --locked cargo-deny
-      - run: cargo deny fetch db
-      - run: tests/run deny
+      - uses: mamba-org/setup-micromamba@v2
+      - run: tests/run advisories

@@ -1,4 +1,5 @@
-# deploy/package calls this. It defines tierce (the project) and binaries (the built programs).
+# deploy/package calls this. It defines tierce (the project), binaries (the stripped programs) and
+# symbols (what was stripped from them).
 Name: tierce
 Version: %{version}
 Release: 1
@@ -10,6 +11,7 @@ Requires: systemd
 # The programs are stripped already, and pages are packed below.
 %global __os_install_post %{nil}
 %global debug_package %{nil}
+%global _build_id_links none
 
 %description
 One service, two data centres, and a vote in a third place: Tierce grants each
@@ -26,29 +28,49 @@ This package provides "tierce demo", "tierce lab" and "tierce drill run lab".
 They build a cluster on one machine, with its own name servers and routers,
 and test it with faults. Sites and arbitrators do not need it.
 
-%install
-DESTDIR=%{buildroot} %{tierce}/deploy/install %{binaries}
-DESTDIR=%{buildroot} PACKAGE=tierce-lab %{tierce}/deploy/install %{binaries}
-cd %{buildroot}
-find .%{_mandir} -type f -exec gzip -9n {} +
-find .%{_mandir} -type l | while read -r page; do
-	ln -sf "$(readlink "$page").gz" "$page.gz" && rm "$page"
-done
-# The scripts in restart.d are programs, which rpmlint refuses as configuration.
-find . ! -type d ! -name 'tierce-lab*' |
-	sed -e 's/^\.//' -e '/restart\.d/b' \
-		-e 's/^.etc.[ln]/%%config(noreplace) &/' >%{_builddir}/files
+%package arbitrator
+Summary: Third vote for Tierce's sites
+Requires: systemd
+Conflicts: tierce
 
-%files -f %{_builddir}/files
+%description arbitrator
+The arbitrator votes for one or more Tierce clusters, and runs no service.
+This package has only that daemon. The package tierce includes it too.
+
+%package debuginfo
+Summary: Symbols of Tierce's programs
+AutoReqProv: no
+
+%description debuginfo
+With this package, stack traces and core dumps show the names of functions.
+
+%install
+mkdir -p %{buildroot}/usr/lib
+cp -rl %{symbols} %{buildroot}/usr/lib/debug
+for package in tierce tierce-lab tierce-arbitrator; do
+	root=%{_builddir}/$package
+	DESTDIR=$root PACKAGE=$package %{tierce}/deploy/install %{binaries}
+	find "$root%{_mandir}" -type f -exec gzip -9n {} +
+	# The scripts in restart.d are programs, which rpmlint refuses as configuration.
+	(cd "$root" && find . ! -type d ! -path './usr/share/doc/*') |
+		sed -e 's/^\.//' -e '/restart\.d/b' -e 's/^.etc.[ln]/%%config(noreplace) &/' >"$root.files"
+	echo "/usr/share/doc/$package" >>"$root.files"
+	cp -alf "$root"/* %{buildroot}
+done
+
+%files -f %{_builddir}/tierce.files
 %dir /etc/tierce
 
-%files lab
-%{_bindir}/tierce-lab
-%{_mandir}/man1/tierce-lab*
+%files lab -f %{_builddir}/tierce-lab.files
+
+%files arbitrator -f %{_builddir}/tierce-arbitrator.files
+
+%files debuginfo
+/usr/lib/debug/.build-id/*
 
 %post
-systemd-sysusers tierce.conf
-systemd-tmpfiles --create tierce.conf
+systemd-sysusers tierce.conf tierce-arbitrator.conf
+systemd-tmpfiles --create tierce.conf tierce-arbitrator.conf
 systemctl daemon-reload || :
 # What is enabled starts with the machine once it has a configuration.
 if [ "$1" = 1 ]; then systemctl enable tierce-agent tierce-gate tierce-arbitrator || :; fi
@@ -69,6 +91,17 @@ if [ "$1" = 0 ]; then
 	systemctl disable tierce-agent tierce-gate tierce-guard tierce-arbitrator tierce-drill.timer || :
 fi
 
+%post arbitrator
+systemd-sysusers tierce-arbitrator.conf
+systemd-tmpfiles --create tierce-arbitrator.conf
+systemctl daemon-reload || :
+if [ "$1" = 1 ]; then systemctl enable tierce-arbitrator || :; fi
+if [ "$1" -gt 1 ]; then %{_datadir}/tierce/restart-daemons; fi
+
+%preun arbitrator
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl stop tierce-arbitrator || exit 1; fi
+if [ "$1" = 0 ]; then systemctl disable tierce-arbitrator || :; fi
+
 %changelog
 * Tue Dec 22 2026 Tierce <tierce@localhost> - %{version}-1
-- What changed is in the project's history.
+- See /usr/share/doc/tierce/CHANGELOG.md.

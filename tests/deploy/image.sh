@@ -11,6 +11,8 @@ if [ -z "${TIERCE_IMAGE:-}" ]; then
 		env TIERCE_IMAGE=1 "$0" "$(realpath "$1")" "$(realpath "$2")"
 fi
 
+# shellcheck source=tests/deploy/sites.sh
+. "$(dirname "$0")/sites.sh"
 PATH=$2:$PATH
 ip link set lo up
 for dir in /mnt /run /var/lib /var/tmp /dev/shm; do mount -t tmpfs -o mode=755 none $dir; done
@@ -32,54 +34,22 @@ END
 export CONTAINERS_CONF=/mnt/containers.conf STORAGE_DRIVER=vfs
 trap '[ $? = 0 ] || { echo "FAILED: image"; tail -n 20 ./*.log; podman logs arbitrator; }' EXIT
 
-eventually() {
-	local until=$((SECONDS + 120))
-	until "$@" >last.log 2>&1; do
-		[ $SECONDS -lt $until ] || return 1
-		sleep 0.3
-	done
-}
 start() {
 	podman run --detach --name arbitrator --network host --read-only --cap-drop all \
 		--security-opt no-new-privileges --volume arbitrator:/var/lib/tierce-arbitrator \
 		--restart always localhost/tierce-arbitrator >/dev/null
-	eventually curl --fail --noproxy '*' http://127.0.0.1:9464/healthz
+	await_arbitrator
 }
 
 podman load --quiet --input "$1" >/dev/null
 start
-for site in paris:9931 rome:9932; do
-	cat >"${site%:*}.toml" <<END
-tenant = "acme"
-site = "${site%:*}"
-data = "/mnt/${site%:*}"
-listen = "127.0.0.1:${site#*:}"
-profile = "lan"
-guard = { last-resort = "off" }
-ticket = [{ name = "web" }]
-member = [
-  { name = "paris", role = "site", addresses = ["127.0.0.1:9931"] },
-  { name = "rome", role = "site", addresses = ["127.0.0.1:9932"] },
-  { name = "third", role = "arbitrator", addresses = ["127.0.0.1:9930"] },
-]
-END
-done
-export TIERCE_CONFIG=/mnt/paris.toml
-invitation() { tierce invite "$1" 2>invite.log | sed -n 's/.*tierce join //p'; }
-grant() { eventually tierce tickets grant web --to paris --yes; }
-
-tierce init --no-start >init.log 2>&1
-tierce-agent run --config paris.toml >paris.log 2>&1 &
-eventually test -S paris/control.sock
-invitation rome | TIERCE_CONFIG=/mnt/rome.toml tierce join --no-start - >join.log 2>&1
-tierce-agent run --config rome.toml >rome.log 2>&1 &
-rome=$!
+podman cp arbitrator:/usr/share/doc/tierce/third-party-crates.txt .
+grep -q '^==== aws-lc-sys' third-party-crates.txt
+start_sites
 invitation third |
 	podman exec --interactive arbitrator tierce-arbitrator tenant add acme --join - >add.log
 grant
-kill $rome
-wait $rome
-eventually tierce tickets revoke web --yes
+stop_rome_and_revoke
 
 podman stop --time 60 arbitrator >/dev/null
 [ "$(podman inspect --format '{{.State.ExitCode}} {{.Config.User}}' arbitrator)" = "0 9930:9930" ]

@@ -3,7 +3,7 @@
 # upgraded while it serves, removed and purged. The test builds that system from Debian's mirror,
 # and deletes it afterwards. Needs root.
 #
-#   tests/deploy/package.sh PACKAGE.deb LAB.deb
+#   tests/deploy/package.sh PACKAGE.deb LAB.deb ARBITRATOR.deb ARBITRATOR_SYMBOLS.deb
 set -euo pipefail
 
 ROOT=/mnt/root
@@ -30,7 +30,7 @@ make_root() {
 case "${TIERCE_DEPLOY_LAB:-}" in
 "")
 	exec unshare --mount --pid --fork --kill-child --mount-proc \
-		env TIERCE_DEPLOY_LAB=mirror "$0" "$(realpath "$1")" "$(realpath "$2")"
+		env TIERCE_DEPLOY_LAB=mirror "$0" "$@"
 	;;
 mirror)
 	if ! said=$(make_root 2>&1); then
@@ -51,11 +51,18 @@ mount -t proc none "$ROOT/proc"
 mount --rbind /dev "$ROOT/dev"
 cp "$1" "$ROOT/tmp/tierce.deb"
 cp "$2" "$ROOT/tmp/tierce-lab.deb"
+cp "$3" "$ROOT/tmp/tierce-arbitrator.deb"
+cp "$4" "$ROOT/tmp/symbols.deb"
 
 # Everything that is there, but for what dpkg notes for itself, and accounts, which stay.
 files() {
 	inside find / -xdev -path /tmp -prune -o -path /var/lib/dpkg -prune -o -print |
 		grep -vxE '/var/log/dpkg.log|/etc/(\.pwd\.lock|g?shadow|[a-z]+-)' | sort
+}
+
+has_notices() {
+	zgrep -q '^==== aws-lc-sys.*/aws-lc/LICENSE' "$ROOT/usr/share/doc/$1"/third-party-crates.* ||
+		fail "$1 lacks the notices of its libraries"
 }
 
 test_install() {
@@ -67,6 +74,10 @@ test_install() {
 	done
 	[ "$(inside stat -c %U:%a /var/lib/tierce-arbitrator)" = tierce:700 ] ||
 		fail "the arbitrator's folder is not its own"
+	for page in CHANGELOG.md how-to/drills.md reference/commands.md; do
+		[ -s "$ROOT/usr/share/doc/tierce/$page" ] || fail "$page is missing, or compressed"
+	done
+	has_notices tierce
 }
 
 # Units name programs and pages that are there.
@@ -85,6 +96,7 @@ test_demo() {
 	if inside tierce demo >/mnt/said 2>&1; then fail "the main package has the demo"; fi
 	grep -q 'install the package tierce-lab' /mnt/said || fail "tierce demo: $(cat /mnt/said)"
 	inside dpkg -i /tmp/tierce-lab.deb >/mnt/said 2>&1 || fail "dpkg -i: $(cat /mnt/said)"
+	has_notices tierce-lab
 	inside tierce drill run lab --fault kill >/mnt/said 2>&1 ||
 		fail "tierce drill run lab: $(cat /mnt/said)"
 	inside dpkg -P tierce-lab >/mnt/said 2>&1 || fail "dpkg -P: $(cat /mnt/said)"
@@ -232,13 +244,30 @@ test_remove() {
 	if running; then fail "something runs on without its package"; fi
 	inside ls /etc/tierce/agent.toml /var/lib/tierce/pki/key.pem >/dev/null ||
 		fail "a removal takes configuration or data"
+}
+
+# The small package takes the tenant over from the removed one. tests/machines/pages/arbitrator.md
+# tests it under systemd.
+test_arbitrator() {
+	inside dpkg -i /tmp/{tierce-arbitrator,symbols}.deb >/mnt/said 2>&1 ||
+		fail "dpkg -i: $(cat /mnt/said)"
+	has_notices tierce-arbitrator
+	tests/deploy/symbols.sh "$ROOT" tierce-arbitrator || fail "the symbols are not apart"
+	inside /etc/init.d/tierce-arbitrator start >/mnt/said 2>&1 || fail "start: $(cat /mnt/said)"
+	inside dpkg -P tierce-arbitrator{-dbgsym,} >/mnt/said 2>&1 || fail "dpkg -P: $(cat /mnt/said)"
+	if running; then fail "the arbitrator runs on without its package"; fi
+	inside ls /etc/tierce/agent.toml /var/lib/tierce{/pki,-arbitrator/tenants/acme} >/dev/null ||
+		fail "a purge takes the data of the other package"
+}
+
+test_purge() {
 	inside dpkg -P tierce >/mnt/said 2>&1 || fail "dpkg -P: $(cat /mnt/said)"
 	# What the administrator had made, and where agents of all clusters keep their state.
 	rm -rf "$ROOT/usr/lib/ocf" "$ROOT"/etc/default/tierce-* "$ROOT/run/resource-agents"
 	files | diff /mnt/before - || fail "> is left by the package"
 }
 
-for test in install units demo services early upgrade remove; do
+for test in install units demo services early upgrade remove arbitrator purge; do
 	begun=$SECONDS
 	"test_$test"
 	printf 'package: %s (%d s)\n' "$test" $((SECONDS - begun))

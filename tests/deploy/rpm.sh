@@ -3,13 +3,14 @@
 # of this system, used, and removed without a trace. Debian provides its dependencies here, so rpm
 # does not check them. Needs root.
 #
-#   tests/deploy/rpm.sh PACKAGE.rpm LAB.rpm
+#   tests/deploy/rpm.sh PACKAGE.rpm LAB.rpm ARBITRATOR.rpm SYMBOLS.rpm
 set -euo pipefail
 
 if [ -z "${TIERCE_RPM:-}" ]; then
-	rpmlint --strict --config "$(dirname "$0")/../../deploy/rpm/rpmlint.toml" "$@"
+	# Debian's rpmlint would take the symbols for unstripped libraries.
+	rpmlint --strict --config "$(dirname "$0")/../../deploy/rpm/rpmlint.toml" "${@:1:3}"
 	exec unshare --mount --pid --net --fork --kill-child --mount-proc \
-		env TIERCE_RPM=1 "$0" "$(realpath "$1")" "$(realpath "$2")"
+		env TIERCE_RPM=1 "$0" "$@"
 fi
 
 ip link set lo up
@@ -22,6 +23,8 @@ mount -t proc none $root/proc
 mount --rbind /dev $root/dev
 cp "$1" $root/run/tierce.rpm
 cp "$2" $root/run/tierce-lab.rpm
+cp "$3" $root/run/tierce-arbitrator.rpm
+cp "$4" $root/run/symbols.rpm
 
 inside() { chroot $root env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "$@"; }
 # The files that the package changed, except rpm's database, accounts (which stay), and Debian's
@@ -32,7 +35,18 @@ files() {
 		grep -vE '^tmp/|^etc/rc[0-6]\.d/' | sort
 }
 
+inside rpm --install --nodeps /run/{tierce-arbitrator,symbols}.rpm
+[ ! -e /mnt/new/usr/bin/tierce ]
+[ "$(inside stat -c %U:%a /var/lib/tierce-arbitrator)" = tierce:700 ]
+inside systemctl --quiet is-enabled tierce-arbitrator
+"$(dirname "$0")/symbols.sh" $root tierce-arbitrator
+inside rpm --erase tierce-arbitrator tierce-debuginfo
+# The main package must create them too.
+inside rmdir /var/lib/tierce-arbitrator
+sed -i '/^tierce:/d' $root/etc/{passwd,shadow,group,gshadow}
+
 inside rpm --install --nodeps /run/tierce.rpm
+inside grep -q '^==== aws-lc-sys' /usr/share/doc/tierce/third-party-crates.txt
 [ ! -e /mnt/new/usr/bin/tierce-lab ]
 inside rpm --install --nodeps /run/tierce-lab.rpm
 # The installed files match the package's own list.

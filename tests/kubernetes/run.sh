@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests docs/how-to/kubernetes.md against a real Kubernetes. Needs root, micromamba and
-# tests/packages.txt.
+# Tests docs/how-to/kubernetes.md against a real Kubernetes. Needs root and tests/packages.txt.
+# `tests/run long kubernetes` fetches Kubernetes into PEERS/kubernetes/conda, and calls this.
 #
 #   tests/kubernetes/run.sh PROGRAMS STATIC_TIERCE_RUN PEERS LOGS
 #

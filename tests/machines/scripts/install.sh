@@ -11,4 +11,7 @@ mount -t overlay overlay -o "lowerdir=$1/root,upperdir=upper,workdir=work,volati
 mount -t proc none root/proc
 cp "$2" root/opt/tierce.deb
 cp "$4" root/opt/tierce-lab.deb
+# deploy/package puts it beside the main package. Only one page installs it.
+arbitrator=${2%/*}/tierce-arbitrator_${2##*/tierce_}
+if [ -e "$arbitrator" ]; then cp "$arbitrator" root/opt/tierce-arbitrator.deb; fi
 env -i PATH=/usr/sbin:/usr/bin chroot root dpkg -i /opt/tierce.deb /opt/tierce-lab.deb >log

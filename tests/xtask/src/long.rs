@@ -14,11 +14,11 @@ use crate::context::{Lane, PartContext, RunSettings};
 use crate::parts::{
     self, MACHINE_TEST_PREREQUISITES, PROGRAM_PREREQUISITES, RUST_TEST_PREREQUISITES,
 };
-use crate::process::{is_installed, parse_command, stdout_if_success};
+use crate::process::{parse_command, stdout_if_success};
 use crate::runner::{self, Part, PartAction, PartRunner};
 use crate::setup::{
     BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES, MUTANTS_CARGO_ARGS,
-    cargo_release_command,
+    cargo_release_command, install_packages, with_conda_packages,
 };
 use crate::{commands, nextest};
 
@@ -66,7 +66,14 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job_requiring_root("restart-clusters", "restarts agents at sites of many nodes", |cx| {
         parts::run_machine_tests(
             cx,
-            &["pages", "restart-pacemaker", "restart-nodes", "profile-change"],
+            &[
+                "pages",
+                "restart-pacemaker",
+                "restart-nodes",
+                "profile-change",
+                "node-address",
+                "node-maintenance",
+            ],
         )
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
@@ -179,6 +186,11 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("kubernetes", "runs a Deployment under a ticket", run_kubernetes_test),
+    long_job_requiring_root("arbitrator-package", "tests the small package under systemd", |cx| {
+        parts::run_machine_tests(cx, &["pages", "tests/machines/pages/arbitrator.md"])
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("release", "builds all artefacts, and tries arm64", build_release),
     soak_job("soak-postgresql"),
     soak_job("soak-patroni"),
     soak_job("soak-mariadb"),
@@ -346,23 +358,35 @@ fn with_postgresql_18(
     command: &mut Command,
     run: impl FnOnce(&mut Command) -> Result<()>,
 ) -> Result<()> {
-    if !is_installed("micromamba") {
-        return cx.skip_or_fail_if_strict("micromamba", "install it; Debian has no PostgreSQL 18");
-    }
-    let dir = cx.target_path("peers/postgresql-18");
-    cx.run(parse_command("tests/postgresql-18.sh").arg(&dir))?;
-    command.env("TIERCE_POSTGRESQL_BIN", dir.join("server/bin"));
-    run(command.env("TIERCE_PGBACKREST", dir.join("pgbackrest/bin/pgbackrest")))
+    with_conda_packages(cx, "postgresql-18/server", "postgresql=18", |bin| {
+        let dir = cx.target_path("peers/postgresql-18");
+        cx.run(parse_command("tests/postgresql-18.sh").arg(&dir))?;
+        command.env("TIERCE_POSTGRESQL_BIN", bin);
+        run(command.env("TIERCE_PGBACKREST", dir.join("pgbackrest/bin/pgbackrest")))
+    })
 }
 
 fn run_kubernetes_test(cx: &PartContext<'_>) -> Result<()> {
-    if !is_installed("micromamba") {
-        return cx.skip_or_fail_if_strict("micromamba", "install it; Debian has no kubelet");
-    }
-    let static_tierce_run = cx.capture_stdout(&mut parse_command("deploy/package static"))?;
-    let mut test = parse_command("tests/kubernetes/run.sh");
-    test.arg(cx.target_path("release")).arg(static_tierce_run);
-    cx.run(test.arg(cx.target_path("peers")).arg(cx.part_file_path("machines")))
+    let packages = "kubernetes-server=1.34 kubernetes-client=1.34";
+    with_conda_packages(cx, "kubernetes/conda", packages, |_| {
+        let static_tierce_run = cx.capture_stdout(&mut parse_command("deploy/package static"))?;
+        let mut test = parse_command("tests/kubernetes/run.sh");
+        test.arg(cx.target_path("release")).arg(static_tierce_run);
+        cx.run(test.arg(cx.target_path("peers")).arg(cx.part_file_path("machines")))
+    })
+}
+
+fn build_release(cx: &PartContext<'_>) -> Result<()> {
+    with_conda_packages(cx, "syft", "syft=1", |bin| {
+        install_packages(cx, "gcc-aarch64-linux-gnu\nlibc6-dev-arm64-cross\nqemu-user")?;
+        let cross_rust = cx.target_path("peers/cross-rust");
+        cx.run(parse_command("tests/deploy/cross-rust.sh").arg(&cross_rust))?;
+        let mut package = parse_command("deploy/package release");
+        package.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH")?));
+        package.env("BINARIES", cx.target_path("release"));
+        let folder = cx.capture_stdout(package.env("ARM64_RUSTC", cross_rust.join("rustc")))?;
+        cx.run(parse_command("tests/deploy/release.sh").arg(folder))
+    })
 }
 
 const fn large_model_check_job(name: &'static str) -> Part {

@@ -13,7 +13,7 @@ use crate::runner::{Part, Stage};
 use crate::setup::{
     BUILD_DEB, BUILD_MACHINE_IMAGE, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY, INSTALL_NEXTEST,
     INSTALL_PACKAGES, MACHINE_IMAGE_DIR, MUTANTS_CARGO_ARGS, cargo_release_command,
-    run_packaging_script, with_deb_paths,
+    run_packaging_script, with_conda_packages, with_deb_paths,
 };
 
 pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
@@ -28,6 +28,7 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
                 &FETCH_VALKEY,
                 &INSTALL_NEXTEST,
                 &CARGO_DENY,
+                &BOOK_AND_WORKFLOW_CHECKS,
             ],
         ),
     ],
@@ -65,7 +66,7 @@ pub(crate) const QUICK_PARTS: &[&Part] = &[&FORMAT_CHECK, &QUICK_RUST_TESTS];
 /// Returns every part that the command line can name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     let lanes = DEFAULT_STAGES.iter().copied().flatten();
-    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&QUICK_RUST_TESTS])
+    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&QUICK_RUST_TESTS, &ADVISORIES])
 }
 
 /// For parts that run Tierce's binaries together with installed packages.
@@ -81,6 +82,18 @@ const SHELLCHECK: Part = Part::new("shellcheck", "lints the scripts", run_shellc
     .with_prerequisites(&[&INSTALL_PACKAGES]);
 const CARGO_DENY: Part =
     Part::new("deny", "checks for security advisories (optional)", run_cargo_deny);
+const ADVISORIES: Part =
+    Part::new("advisories", "fetches the advisories, and checks them (only if named)", |cx| {
+        check_advisories(cx, &[])
+    });
+const BOOK_AND_WORKFLOW_CHECKS: Part =
+    Part::new("book", "builds the book, and lints the workflows", |cx| {
+        with_conda_packages(cx, "book-tools", "actionlint=1.7 mdbook=0.5", |bin| {
+            cx.run(&mut Command::new(bin.join("actionlint")))?;
+            let mut mdbook = Command::new(bin.join("mdbook"));
+            cx.run(mdbook.args(["build", "docs", "--dest-dir"]).arg(cx.target_path("book")))
+        })
+    });
 const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
     // Lint in the release profile, to reuse the build scripts and proc macros that the release
     // build has compiled.
@@ -210,28 +223,30 @@ fn run_shellcheck(cx: &PartContext<'_>) -> Result<()> {
     }
     let scripts = cx.capture_stdout(&mut parse_command(
         "git ls-files -z -- *.sh tests/run .ci/run ras/shell/* deploy/install deploy/package \
-         deploy/image deploy/lsb/* deploy/debian/tierce.p* */pre-promote */tierce-root",
+         deploy/image deploy/third-party deploy/lsb/* deploy/debian/tierce*.p* \
+         */pre-promote */tierce-root",
     ))?;
     cx.run(parse_command("shellcheck -x").args(scripts.split_terminator('\0')))
 }
 
 /// Checks only security advisories, because tests/tests/supply_chain.rs checks licences, sources
 /// and banned crates. Even a strict run may skip this part, because not every machine can have
-/// cargo-deny and its database.
+/// the database.
 fn run_cargo_deny(cx: &PartContext<'_>) -> Result<()> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).unwrap_or_default();
-    if !is_installed("cargo-deny") || !home.join("advisory-dbs").is_dir() {
-        cx.skip_even_if_strict(
-            "the advisory database",
-            "cargo install cargo-deny; cargo deny fetch db",
-        );
+    if !home.join("advisory-dbs").is_dir() {
+        cx.skip_even_if_strict("the advisory database", "tests/run advisories");
         return Ok(());
     }
-    cx.run(&mut parse_command(
-        "cargo deny --log-level error --locked --config deploy/deny.toml check --disable-fetch \
-         advisories",
-    ))
+    check_advisories(cx, &["--disable-fetch"])
+}
+
+fn check_advisories(cx: &PartContext<'_>, options: &[&str]) -> Result<()> {
+    with_conda_packages(cx, "cargo-deny", "cargo-deny=0.19", |bin| {
+        let args = "--log-level error --locked check --config deploy/deny.toml advisories";
+        cx.run(Command::new(bin.join("cargo-deny")).args(args.split(' ')).args(options))
+    })
 }
 
 pub(crate) fn run_machine_tests(cx: &PartContext<'_>, args: &[&str]) -> Result<()> {
@@ -253,14 +268,14 @@ pub(crate) fn run_machine_tests_with_image(
 }
 
 fn run_package_tests(cx: &PartContext<'_>) -> Result<()> {
-    with_deb_paths(cx, |[deb, lab]| {
+    with_deb_paths(cx, |[deb, lab, arbitrator, _, _, symbols]| {
         let results = [
-            cx.run(parse_command("tests/deploy/package.sh").args([deb, lab])),
+            cx.run(parse_command("tests/deploy/package.sh").args([deb, lab, arbitrator, symbols])),
             run_packaging_script(cx, &mut parse_command("deploy/package compat")).and_then(
                 |compat| {
                     cx.run(
                         parse_command("lintian --allow-root --fail-on error,warning")
-                            .args([deb, lab, &compat]),
+                            .args([deb, lab, arbitrator, &compat]),
                     )
                 },
             ),
@@ -283,7 +298,7 @@ pub(crate) fn run_demo(cx: &PartContext<'_>, start: &mut Command) -> Result<()> 
     let dir = cx.part_file_path("report");
     recreate_dir(&dir)?;
     cx.run(start.arg("--report").arg(&dir))?;
-    for name in ["report.html", "report.json"] {
+    for name in ["report.html", "report.json", "timeline.svg"] {
         ensure!(dir.join(name).metadata().is_ok_and(|file| file.len() > 0), "{name} is missing");
     }
     Ok(())

@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::context::PartContext;
 use crate::nextest;
@@ -20,8 +21,9 @@ pub(crate) const MUTANTS_CARGO_ARGS: [&str; 2] =
 pub(crate) const MACHINE_IMAGE_DIR: &str = "machines/image";
 const DEB_PATH_FILE: &str = "deb-path";
 
-pub(crate) const INSTALL_PACKAGES: Part =
-    Part::new("apt", "installs tests/packages.txt", install_packages);
+pub(crate) const INSTALL_PACKAGES: Part = Part::new("apt", "installs tests/packages.txt", |cx| {
+    install_packages(cx, &fs::read_to_string("tests/packages.txt")?)
+});
 pub(crate) const BUILD_MACHINE_IMAGE: Part =
     Part::new("image", "builds the image of the systemd machines", |cx| {
         cx.run(parse_command("tests/machines/image.sh").arg(cx.target_path(MACHINE_IMAGE_DIR)))
@@ -63,23 +65,42 @@ pub(crate) fn install_cargo_tool(cx: &PartContext<'_>, name: &str) -> Result<()>
     cx.run(&mut parse_command(&format!("cargo install --quiet --locked cargo-{name}")))
 }
 
-/// Packages the release binaries, and returns the paths of the artifacts, one per line.
-pub(crate) fn run_packaging_script(cx: &PartContext<'_>, script: &mut Command) -> Result<String> {
-    cx.capture_stdout(script.env("BINARIES", cx.target_path("release")))
+/// Installs `packages` from conda-forge into `peers/<name>`, unless they are there, and calls
+/// `action` with the directory of their programs. Skips the part on a machine without micromamba.
+pub(crate) fn with_conda_packages(
+    cx: &PartContext<'_>,
+    name: &str,
+    packages: &str,
+    action: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
+    let prefix = cx.target_path("peers").join(name);
+    let marker = prefix.join("complete");
+    if !fs::read_to_string(&marker).is_ok_and(|installed| installed == packages) {
+        if !is_installed("micromamba") {
+            return cx.skip_or_fail_if_strict("micromamba", &format!("install it, for {packages}"));
+        }
+        let create = format!("micromamba create --quiet --yes --channel conda-forge {packages}");
+        cx.run(parse_command(&create).arg("--prefix").arg(&prefix))?;
+        fs::write(marker, packages)?;
+    }
+    action(&prefix.join("bin"))
 }
 
-/// Calls `action` with the paths of the main Debian package and of the `tierce-lab` package. Skips
-/// the part on a machine without dpkg.
-pub(crate) fn with_deb_paths(
+/// Packages the release binaries, and returns the paths of the artifacts, one per line.
+pub(crate) fn run_packaging_script(cx: &PartContext<'_>, script: &mut Command) -> Result<String> {
+    cx.capture_stdout(script.env("BINARIES", cx.target_path("release")).env("FAST", "1"))
+}
+
+/// Calls `action` with the first `N` paths that `deploy/package deb` has printed: `tierce`,
+/// `tierce-lab`, `tierce-arbitrator`, then their symbols. Skips the part on a machine without dpkg.
+pub(crate) fn with_deb_paths<const N: usize>(
     cx: &PartContext<'_>,
-    action: impl FnOnce([&str; 2]) -> Result<()>,
+    action: impl FnOnce([&str; N]) -> Result<()>,
 ) -> Result<()> {
     run_if_debian(cx, || {
-        let paths = fs::read_to_string(cx.target_path(DEB_PATH_FILE))?;
-        let Some((main, lab)) = paths.split_once('\n') else {
-            anyhow::bail!("two packages were expected: {paths}")
-        };
-        action([main, lab])
+        let text = fs::read_to_string(cx.target_path(DEB_PATH_FILE))?;
+        let paths: Vec<_> = text.lines().collect();
+        action(*paths.first_chunk().with_context(|| format!("too few packages: {text}"))?)
     })
 }
 
@@ -92,20 +113,19 @@ fn run_if_debian(cx: &PartContext<'_>, action: impl FnOnce() -> Result<()>) -> R
 }
 
 fn build_deb(cx: &PartContext<'_>) -> Result<()> {
-    let fast = [("DPKG_DEB_COMPRESSOR_TYPE", "gzip"), ("DPKG_DEB_COMPRESSOR_LEVEL", "1")];
     run_if_debian(cx, || {
-        let path = run_packaging_script(cx, parse_command("deploy/package deb").envs(fast))?;
+        let path = run_packaging_script(cx, &mut parse_command("deploy/package deb"))?;
         Ok(fs::write(cx.target_path(DEB_PATH_FILE), path)?)
     })
 }
 
-fn install_packages(cx: &PartContext<'_>) -> Result<()> {
+/// `list` has the format of tests/packages.txt.
+pub(crate) fn install_packages(cx: &PartContext<'_>, list: &str) -> Result<()> {
     run_if_debian(cx, || {
         let statuses = stdout_if_success(
             parse_command("dpkg-query -W -f").arg("${Package} ${db:Status-Status}\n"),
         );
-        let list = fs::read_to_string("tests/packages.txt")?;
-        let missing = missing_packages(&list, &statuses.unwrap_or_default());
+        let missing = missing_packages(list, &statuses.unwrap_or_default());
         if missing.is_empty() {
             return Ok(());
         }

@@ -7,6 +7,7 @@
 #![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
 
 pub mod fuzz;
+pub mod golden;
 pub mod memory;
 pub mod random;
 pub mod route53;

@@ -13,3 +13,24 @@ pub(crate) const LEASE_ALPN: &[u8] = b"tierce-lease/1";
 pub(crate) const RELAY_ALPN: &[u8] = b"tierce-relay/1";
 /// Between the nodes of one site.
 pub(crate) const KEY_EXCHANGE_ALPN: &[u8] = b"tierce-keys/1";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protocol_names_match_golden_bytes() {
+        let names = [
+            MEMBER_ALPN,
+            JOIN_ALPN,
+            CRL_EXCHANGE_ALPN,
+            VERDICT_ALPN,
+            REPORT_ALPN,
+            LEASE_ALPN,
+            RELAY_ALPN,
+            KEY_EXCHANGE_ALPN,
+            crate::link::STANDBY_ALPN,
+        ];
+        tierce_tests::golden::assert_same_bytes("bytes/link-alpn.hex", &names);
+    }
+}

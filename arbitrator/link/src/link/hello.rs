@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use crate::frame::{FRAME_HEADER_BYTES, FrameDecoder};
     use proptest::prelude::*;
-    use tierce_tests::fuzz;
+    use tierce_tests::{fuzz, golden};
 
     fn connection_origin(
         dialled_locally: bool,
@@ -227,6 +227,23 @@ mod tests {
             ),
             ConnectionToKeep::Current
         );
+    }
+
+    #[test]
+    fn hello_matches_golden_bytes() {
+        let hellos =
+            [Placement::Movable, Placement::Fixed, Placement::AwayFromHome].map(|placement| {
+                Hello {
+                    incarnation: IncarnationId(1),
+                    dial_seq: DialSeq(2),
+                    last_accepted: AcceptedDial {
+                        incarnation: IncarnationId(3),
+                        dial_seq: DialSeq(4),
+                    },
+                    placement,
+                }
+            });
+        golden::assert_same_bytes("bytes/link-hello.hex", &hellos.map(|h| h.encode_frame()));
     }
 
     proptest! {

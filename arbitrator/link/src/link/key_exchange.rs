@@ -48,8 +48,8 @@ pub struct AuthorityOffer {
     pub renewals: Vec<Certificate>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Message {
+#[derive(Debug, Serialize, Deserialize)]
+pub struct KeyExchangeMessage {
     key_list: Option<KeyList>,
     offer: Option<NodeOffer>,
     /// Only in a response.
@@ -120,7 +120,7 @@ impl Link {
 
 fn encode_message(state: &LinkState, tls: &TenantTls, is_response: bool) -> Vec<u8> {
     let exchange = lock(&state.key_exchange);
-    let message = Message {
+    let message = KeyExchangeMessage {
         key_list: tls.key_list.as_deref().cloned(),
         offer: exchange.local_offer.clone(),
         ring_key_suffix: exchange.ring_key_suffix.filter(|_| is_response),
@@ -131,7 +131,7 @@ fn encode_message(state: &LinkState, tls: &TenantTls, is_response: bool) -> Vec<
 async fn receive_message(
     state: &Arc<LinkState>,
     tls: &TenantTls,
-    message: Message,
+    message: KeyExchangeMessage,
 ) -> Option<RingKeySuffix> {
     let site = &tls.local_cert.identity;
     if let Some(offer) = message.offer.filter(|offer| offer.certificate.info.identity == *site) {

@@ -65,7 +65,7 @@ use crate::report::ReportProvider;
 use crate::sync::lock;
 use crate::tls::{self, TenantTable, TenantTls};
 
-pub use key_exchange::{AuthorityOffer, NodeOffer, RingKeySuffix};
+pub use key_exchange::{AuthorityOffer, KeyExchangeMessage, NodeOffer, RingKeySuffix};
 pub use keys::{CertificateRefusal, TrustState};
 use source::SourceSelector;
 use state::LinkState;

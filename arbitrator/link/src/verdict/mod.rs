@@ -40,7 +40,7 @@ pub(crate) const VERDICT_PROTOCOL: RequestProtocol = RequestProtocol {
 pub const VERDICT_GRANT_DURATION: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct VerdictRequest {
+pub struct VerdictRequest {
     /// Names the ring's members, so a new ring of the same members continues their grant.
     half_name: String,
     /// True if the ring holds an unexpired grant at the time of sending.

@@ -20,8 +20,8 @@ use crate::journal::Journal;
 /// A description shares its stream with the ledger, so it is no larger than a part of a snapshot.
 pub const MAX_DESCRIPTION_BYTES: usize = tierce_ticket::limits::SNAPSHOT_PART_BYTES;
 
-#[derive(Serialize, Deserialize)]
-enum DiagnosticMessage {
+#[derive(Debug, Serialize, Deserialize)]
+pub enum DiagnosticMessage {
     EchoRequest { sent_at: HolderTime },
     EchoResponse { sent_at: HolderTime, journal: JournalInfo },
     Headroom(HeadroomReport),

@@ -87,7 +87,7 @@ impl Journal {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReplicatedAgentState {
+pub struct ReplicatedAgentState {
     /// The node whose agent acts for the site.
     pub(crate) active_node: Option<String>,
     pub(crate) journal: Journal,

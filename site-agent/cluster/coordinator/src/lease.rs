@@ -40,7 +40,7 @@ pub(crate) struct LeaseTracker {
 
 /// The holder's response to a pull, for one ticket. `HeldLease` documents the shared fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RemainingLease {
+pub struct RemainingLease {
     ticket: String,
     term: u64,
     /// The time until the lease expires. It includes `stop_window`, so that the receiver's margin

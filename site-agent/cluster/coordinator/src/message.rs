@@ -11,7 +11,7 @@ use crate::site_file::SiteFileChange;
 
 /// Every message is broadcast. Those with a `to` field name the node that must act.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Message {
+pub enum Message {
     /// Part of a snapshot of the replica. Ignored if it is delivered in a later ring than
     /// `ring_seq`.
     SnapshotChunk {
@@ -134,7 +134,7 @@ pub enum NodeCommand {
 /// When partitions merge, the replica with the greater stamp wins. The field order is the
 /// comparison order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct ReplicaStamp {
+pub struct ReplicaStamp {
     /// The last quorate ring in which the replica was changed.
     pub(crate) last_quorate_ring: u64,
     /// The CIB's `admin_epoch` and `epoch`.
@@ -151,7 +151,7 @@ pub(crate) struct ReplicaStamp {
 
 /// The data that a node announces about itself in every ring view.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeAnnouncement {
+pub struct NodeAnnouncement {
     pub(crate) name: String,
     /// `None` while the node waits for a snapshot.
     pub(crate) stamp: Option<ReplicaStamp>,

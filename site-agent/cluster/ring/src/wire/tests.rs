@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tierce_tests::fuzz;
+use tierce_tests::{fuzz, golden};
 
 use super::body::{MemberState, MessageBody};
 use super::*;
@@ -88,6 +88,19 @@ fn sample_bodies() -> Vec<Vec<u8>> {
         MessageBody::VotesChanged { votes: 1, expected_votes: 5 },
     ];
     samples.iter().map(|b| b.encode().to_vec()).collect()
+}
+
+#[test]
+fn packets_and_bodies_match_golden_bytes() {
+    golden::assert_same_bytes("bytes/ring-packets.hex", &sample_packets());
+    golden::assert_same_bytes("bytes/ring-bodies.hex", &sample_bodies());
+    let stages = [
+        FormationStage::Entering,
+        FormationStage::Exchange,
+        FormationStage::Closing,
+        FormationStage::Open,
+    ];
+    assert_eq!(stages.map(|stage| stage as u8), [0, 1, 2, 3], "{}", golden::ADVICE);
 }
 
 #[test]

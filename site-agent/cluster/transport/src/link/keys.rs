@@ -248,6 +248,15 @@ mod tests {
     }
 
     #[test]
+    fn sealed_datagram_matches_golden_bytes() {
+        let key = SiteKey::new(&[7; 32]).unwrap();
+        let mut encryptor = DatagramEncryptor::new(NodeId(1), 99);
+        encryptor.set_keys(std::slice::from_ref(&key));
+        let datagram = seal_sample(&mut encryptor, &key);
+        tierce_tests::golden::assert_same_bytes("bytes/ring-datagram.hex", &[datagram]);
+    }
+
+    #[test]
     fn key_id_matches_golden_value() {
         assert_eq!(SiteKey::new(&[7; 32]).unwrap().id().to_string(), "5960f1ae");
     }

@@ -189,6 +189,29 @@ mod tests {
     }
 
     #[test]
+    fn golden_requests_and_responses_are_readable() {
+        let request = LeaseRequest {
+            node: "n2".into(),
+            active_tickets: vec!["web".into()],
+            guard_error: Some("no guard".into()),
+        };
+        let remaining_override = Some(Duration::from_secs(3));
+        let tickets = vec![LeasedTicket { id: 1, name: "web".into(), term: 2, remaining_override }];
+        let response = LeaseResponse {
+            remaining: Duration::from_secs(4),
+            timing: Profile::Lan.timing(),
+            tickets,
+        };
+        let record = || vec![serde_json::to_string(&(&request, &response)).unwrap()];
+        for (at, line) in tierce_tests::golden::lines("json/follower-lease.jsonl", record) {
+            let old: (LeaseRequest, LeaseResponse) = serde_json::from_str(&line).expect(&at);
+            // The profile's times may change, and `Timing` has its own samples.
+            let response = LeaseResponse { timing: old.1.timing, ..response.clone() };
+            assert_eq!(old, (request.clone(), response), "{at}");
+        }
+    }
+
+    #[test]
     fn ticket_is_free_after_follower_confirms_or_deadline_passes() {
         let nodes = FollowerLeases::default();
         let held = || {

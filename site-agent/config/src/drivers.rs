@@ -97,6 +97,7 @@ static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
             "unit",
             "wal-keep-size",
             "slot-keep-size",
+            "unlogged-tables",
         ],
     },
     BuiltinDriver {

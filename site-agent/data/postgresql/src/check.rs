@@ -5,11 +5,30 @@ use tierce_driver_api::Result;
 
 use crate::conf_file::Configuration;
 use crate::observe::required_wal_senders;
+use crate::session::Session;
 use crate::slots::{CANNOT_FOLLOW, Slot};
 use crate::{Postgresql, rejoin};
 
 const MIN_VERSION: u32 = 14;
 pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on, or a promotion fails";
+
+/// What the replication role needs in the database `postgres` for a rewind.
+pub(crate) const GRANT_REWIND_FUNCTIONS: &str = "grant execute on function \
+    pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text), \
+    pg_read_binary_file(text, bigint, bigint, boolean) to tierce";
+const LACKS_REWIND_GRANTS: &str = "exists (select from pg_roles, unnest(array[
+        'pg_ls_dir(text, boolean, boolean)', 'pg_stat_file(text, boolean)',
+        'pg_read_binary_file(text)', 'pg_read_binary_file(text, bigint, bigint, boolean)'
+    ]) signature
+    where rolname = 'tierce' and not has_function_privilege(oid, signature, 'execute'))";
+
+/// Only an unlogged relation has an `init` fork. The files spare a login to each database.
+const DATABASES_WITH_UNLOGGED_TABLES: &str = "select string_agg(distinct datname, ', ')
+    from pg_database, (
+        select 'base' as folder union all select 'pg_tblspc/' || space || '/' || version
+        from pg_ls_dir('pg_tblspc') space, pg_ls_dir('pg_tblspc/' || space, true, false) version
+        where starts_with(version, 'PG_')
+    ) folders, pg_ls_dir(folder || '/' || oid, true, false) file where right(file, 5) = '_init'";
 
 fn applicable<const N: usize>(rules: [(bool, &str); N]) -> impl Iterator<Item = String> {
     rules.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
@@ -93,7 +112,30 @@ impl Postgresql {
             let slots = Slot::query_all(&session).await?;
             let lost = slots.iter().filter(|slot| slot.is_logical && !slot.is_failover);
             problems.extend(lost.map(|slot| format!("the slot {} {CANNOT_FOLLOW}", slot.name)));
+            problems.extend(self.find_unlogged_table_problem(&session).await?);
+            let mut words = self.spec.addresses.values().flat_map(|address| address.split(' '));
+            if words.any(|word| word == "user=tierce")
+                && session.query_bool(LACKS_REWIND_GRANTS).await?
+            {
+                problems.push(format!(
+                    "a rewind would fail; run in the database postgres: {GRANT_REWIND_FUNCTIONS}"
+                ));
+            }
         }
         Ok(problems)
+    }
+
+    /// Each server starts as a standby, and recovery empties these tables.
+    async fn find_unlogged_table_problem(&self, session: &Session) -> Result<Option<String>> {
+        if self.params.may_discard_unlogged_tables {
+            return Ok(None);
+        }
+        let databases: String = session.value(DATABASES_WITH_UNLOGGED_TABLES).await?;
+        Ok((!databases.is_empty()).then(|| {
+            format!(
+                "each restart or move would empty the unlogged tables in: {databases}; run ALTER \
+                 TABLE .. SET LOGGED, or set the parameter unlogged-tables=discard"
+            )
+        }))
     }
 }

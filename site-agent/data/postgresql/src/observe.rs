@@ -211,6 +211,17 @@ impl StatusReader {
                 Ok(observation)
             }
             Err(_) if !server.is_running().await? => Ok(with_role(CopyRole::Stopped)),
+            // A server whose files were deleted keeps its port for up to a minute.
+            Err(_)
+                if matches!(fs::exists(server.directory.join("global/pg_control")), Ok(false)) =>
+            {
+                let problem = Some(format!("{directory} has lost global/pg_control"));
+                Ok(StoreObservation {
+                    health: StoreHealth::Stuck,
+                    problem,
+                    ..with_role(CopyRole::Unknown)
+                })
+            }
             Err(error) if error.is::<ConnectionRefused>() => {
                 Ok(StoreObservation { health: StoreHealth::Busy, ..with_role(CopyRole::Unknown) })
             }

@@ -19,6 +19,7 @@ pub(crate) struct Params {
     pub(crate) unit_log: Option<PathBuf>,
     pub(crate) wal_keep_bytes: u64,
     pub(crate) slot_keep_bytes: u64,
+    pub(crate) may_discard_unlogged_tables: bool,
 }
 
 impl Params {
@@ -59,6 +60,11 @@ impl Params {
             // Debian's stop command fails the unit if a signal has stopped the server already.
             overrides: ["ExecStop=", "KillSignal=SIGINT", "KillMode=mixed"].map(Into::into).into(),
         });
+        let unlogged_tables = spec.param("unlogged-tables");
+        ensure!(
+            matches!(unlogged_tables, None | Some("discard")),
+            "params.unlogged-tables must be \"discard\""
+        );
         Ok(Self {
             config_file: spec.param("config-file").map_or(config_file, PathBuf::from),
             log: spec.param("log").map_or_else(|| sibling(directory, "log"), PathBuf::from),
@@ -66,6 +72,7 @@ impl Params {
             unit_log: unit_log.map(PathBuf::from),
             wal_keep_bytes: size("wal-keep-size", "1GB")?,
             slot_keep_bytes: size("slot-keep-size", "16GB")?,
+            may_discard_unlogged_tables: unlogged_tables.is_some(),
         })
     }
 }

@@ -14,6 +14,7 @@ use tierce_driver_api::tools::Account;
 
 use self::installation::{Change, Installation, plan_file, read_or_empty};
 pub use self::upgrade::upgrade;
+use crate::check::GRANT_REWIND_FUNCTIONS;
 
 /// Plans the set-up, and carries it out if the request says so. The source keeps serving.
 ///
@@ -107,9 +108,7 @@ async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<Str
         session.execute(hide_password).await?;
         let statements = format!(
             "{verb} role \"tierce\" login replication password '{}'; {grant};
-            grant execute on function pg_ls_dir(text, boolean, boolean),
-                pg_stat_file(text, boolean), pg_read_binary_file(text),
-                pg_read_binary_file(text, bigint, bigint, boolean) to tierce",
+            {GRANT_REWIND_FUNCTIONS}",
             request.password
         );
         session.execute(&statements).await?;

@@ -78,6 +78,12 @@ pub(crate) fn build_redactor(config: &Config) -> Redactor {
     redact::redact_config(config, &mut redactor);
     let copies = config.tickets.iter().flat_map(|t| &t.data).flat_map(|data| data.sites.keys());
     copies.for_each(|copy| redactor.allow_name(copy));
+    // Tierce's tables and protocols in BIRD have a digit, so they look like secrets.
+    for table in ["tierce4", "tierce6"] {
+        for suffix in ["", "_kernel", "_pipe"] {
+            redactor.allow_word(&format!("{table}{suffix}"));
+        }
+    }
     redactor
 }
 

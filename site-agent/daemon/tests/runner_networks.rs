@@ -381,3 +381,27 @@ fn service_address_leaves_the_subnet_to_the_host_and_replaces_a_failed_duplicate
         assert!(has_address("10.9.0.1/24") && !has_address("10.9.0.100/24"));
     });
 }
+
+#[test]
+fn neighbours_learn_of_a_new_mac_address() {
+    if !has_root_and_programs(PROGRAMS) {
+        return;
+    }
+    enter_new_network_namespace();
+    run_shell("ip link add svc up type veth peer name other; ip link set other up");
+    // Both ends share a namespace, where the service address counts as a local one.
+    run_shell("echo 1 >/proc/sys/net/ipv4/conf/other/accept_local");
+    let table = address_table("10.9.0.100", "prefix = 24").replace("eth1", "svc");
+    let fixture = RunnerFixture::new("off", &web_ticket(&[table]));
+    build_runtime().block_on(async {
+        let _site = start_web(&fixture).await;
+        // The announcements of the start must be over.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        run_shell(
+            "ip link set svc address 02:00:00:00:00:02
+             ip neighbour replace 10.9.0.100 lladdr 02:00:00:00:00:01 dev other nud stale",
+        );
+        let entry = || run_shell("ip neighbour show 10.9.0.100 dev other");
+        wait_until("the new MAC address", || entry().contains("02:00:00:00:00:02")).await;
+    });
+}

@@ -22,6 +22,9 @@ use super::clock;
 pub(super) const INFINITE_ADDRESS_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
 /// The kernel rounds a shorter lifetime up to this.
 const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
+/// A neighbour that misses an announcement, or a change of our MAC address, keeps its stale entry
+/// for up to hours. So renewals repeat the announcement.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Default)]
 struct HeldAddress {
@@ -103,12 +106,19 @@ pub(super) struct AddressWriter {
     /// One listing serves all addresses of a renewal.
     assigned: Vec<AssignedAddress>,
     listed_at: HolderTime,
+    next_announcements: BTreeMap<IpAddr, HolderTime>,
 }
 
 impl AddressWriter {
     pub(super) fn open(target: AddressRepairTarget) -> Result<Self, VipError> {
         let vip = VipManager::open()?;
-        Ok(Self { vip, target, assigned: Vec::new(), listed_at: HolderTime::default() })
+        Ok(Self {
+            vip,
+            target,
+            assigned: Vec::new(),
+            listed_at: HolderTime::default(),
+            next_announcements: BTreeMap::new(),
+        })
     }
 
     pub(super) fn apply(&mut self, refresh: &AddressRefresh) {
@@ -151,10 +161,14 @@ impl AddressWriter {
         };
         self.vip.add_address(link, ip, prefix_len, lifetime)?;
         self.target.record_assignment(ip, lifetime);
+        let announce_at = self.next_announcements.entry(ip).or_insert(now + ANNOUNCE_INTERVAL);
         if !is_intact && previous.is_some_and(|held| now < held.expires_at || held.error.is_some())
         {
             self.target.records().restored.push(ip);
-            // Without the announcement, neighbours find the address when their entry expires.
+            *announce_at = now;
+        }
+        if now >= *announce_at && clock::now() < refresh.deadline {
+            *announce_at = now + ANNOUNCE_INTERVAL;
             let _ = self.vip.announce_to_neighbours(link, ip);
         }
         Ok(())

@@ -133,6 +133,7 @@ impl Config {
                 .node_timing()
                 .and_then(|nodes| Some(nodes.max_fencing_time()?.as_millis() as u64)),
             ocf_root: self.ocf_root.clone(),
+            agent_state_dir: None,
             fence_agent_dir: cluster.fence_agent_dir,
             guard: GuardSettings {
                 last_resort: self.effective_last_resort(),

@@ -1,8 +1,10 @@
 //! Runs the scheduler's operations through the executor, and converts the outcomes to history
 //! entries.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -10,6 +12,7 @@ use tierce_cib::canonical::parameters_digest;
 use tierce_coordinator::HeldLease;
 use tierce_executor::{
     Action, ActionContext, Executor, Outcome, ReloadSupport, ResourceSpec, Status,
+    lock_with_timeout,
 };
 use tierce_scheduler::history::OpStatus;
 use tierce_scheduler::{Operation, OperationResult, Task};
@@ -18,7 +21,6 @@ use tokio::time::sleep;
 use crate::error::NodeRuntimeError;
 use crate::limits::MIN_RECURRING_OPERATION_INTERVAL;
 use crate::settings::NodeSettings;
-use crate::ticket_resources::lock_resource;
 
 /// The Pacemaker feature set that is reported to resource agents. They infer from it which options
 /// commands such as `crm_attribute` support.
@@ -33,6 +35,8 @@ pub(crate) struct ActionExecutor {
     /// The leased tickets that the operation's resource depends on. Empty until `with_held_leases`
     /// sets them.
     required_tickets: Vec<String>,
+    /// The resources whose last start has lacked a program or a parameter.
+    rejected_starts: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl ActionExecutor {
@@ -69,7 +73,7 @@ impl ActionExecutor {
         node_settings: &NodeSettings,
         constructor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
     ) -> Result<Self, NodeRuntimeError> {
-        let mut settings = tierce_executor::Settings::new(&node_settings.node);
+        let mut settings = node_settings.base_executor_settings();
         settings.process_owner_id = node_settings.state_dir.display().to_string();
         settings.max_parallel_actions = crate::limits::MAX_PARALLEL_ACTIONS;
         if let Some(root) = &node_settings.ocf_root {
@@ -90,8 +94,20 @@ impl ActionExecutor {
             executor: constructor(settings)?,
             resource_agent_env: Arc::new(env),
             required_tickets: Vec::new(),
+            rejected_starts: Arc::default(),
         })
     }
+}
+
+/// Orders the actions of the node, the guard and an operator on one resource.
+pub(crate) async fn lock_resource(
+    runtime_dir: &Path,
+    rsc: &str,
+    timeout: Duration,
+) -> Option<impl Sized> {
+    let lock_dir = runtime_dir.join("turns");
+    fs::create_dir_all(&lock_dir).ok()?;
+    lock_with_timeout(&lock_dir.join(rsc), timeout).await
 }
 
 /// Runs one action in the node's environment, so that an operator can debug a resource agent. The
@@ -123,6 +139,24 @@ pub async fn run_manual_action(
 }
 
 impl ActionExecutor {
+    /// Must see each outcome. An agent that cannot start a resource cannot stop it either, and that
+    /// failure would get the node fenced for something that has never run.
+    fn is_stop_of_rejected_start(
+        &self,
+        spec: &ResourceSpec,
+        action: Action,
+        outcome: &Outcome,
+    ) -> bool {
+        let is_unusable = self.executor.outcome_proves_unusable(spec, outcome);
+        let mut rejected = self.rejected_starts.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_unusable {
+            rejected.remove(&spec.id);
+        } else if action == Action::Start {
+            rejected.insert(spec.id.clone());
+        }
+        action == Action::Stop && rejected.contains(&spec.id)
+    }
+
     /// Returns a copy that runs actions under all the tickets in `held`. Resource agents get the
     /// first lease's ticket and term in `TIERCE_TICKET` and `TIERCE_TERM` (R18).
     pub(crate) fn with_held_leases(&self, held: &[HeldLease]) -> Self {
@@ -177,6 +211,10 @@ pub(crate) async fn run_operation(
     } else {
         tokio::join!(executor.run(&spec, action, &context), metadata)
     };
+    if action_executor.is_stop_of_rejected_start(&spec, action, &outcome) {
+        executor.record_store().remove(&spec.id, false);
+        return build_operation_result(0, None, String::new(), outcome.duration);
+    }
     let reload = metadata
         .as_ref()
         .filter(|_| !context.is_probe)

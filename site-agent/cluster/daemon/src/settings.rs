@@ -59,6 +59,9 @@ pub struct NodeSettings {
     pub max_fencing_ms: Option<u64>,
     /// Defaults to `/usr/lib/ocf`.
     pub ocf_root: Option<PathBuf>,
+    /// Defaults to `/run/resource-agents`. The demo sets it, because its nodes share one machine
+    /// and need no root.
+    pub agent_state_dir: Option<PathBuf>,
     /// Defaults to `/usr/sbin`.
     #[serde(rename = "fence-agents")]
     pub fence_agent_dir: Option<PathBuf>,
@@ -351,6 +354,7 @@ impl NodeSettings {
             two_node: false,
             max_fencing_ms: None,
             ocf_root: None,
+            agent_state_dir: None,
             fence_agent_dir: None,
             metrics_address: None,
             guard: GuardSettings::default(),
@@ -365,6 +369,15 @@ impl NodeSettings {
     /// to the control socket, normally in `/run`, so that a stop never waits for a disk.
     pub fn runtime_dir(&self) -> PathBuf {
         self.control_socket.with_extension("d")
+    }
+
+    /// Everything that reads or writes the node's resource records starts from these settings.
+    pub(crate) fn base_executor_settings(&self) -> tierce_executor::Settings {
+        let mut settings = tierce_executor::Settings::new(&self.node);
+        if let Some(dir) = &self.agent_state_dir {
+            settings.agent_state_dir.clone_from(dir);
+        }
+        settings
     }
 
     /// Looks up this node in `nodes`.
@@ -418,6 +431,7 @@ impl NodeSettings {
             // changes when an agent may act for the site.
             ("two-node", self.two_node == new.two_node),
             ("ocf-root", self.ocf_root == new.ocf_root),
+            ("agent-state-dir", self.agent_state_dir == new.agent_state_dir),
             ("fence-agents", self.fence_agent_dir == new.fence_agent_dir),
             ("metrics", self.metrics_address == new.metrics_address),
             ("guard", self.guard == new.guard),

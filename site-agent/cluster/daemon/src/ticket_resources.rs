@@ -19,7 +19,7 @@ use tierce_executor::record::ResourceRecord;
 use tierce_scheduler::{Operation, OperationResult, Task};
 use tokio::time::sleep;
 
-use crate::actions::{self, ActionExecutor};
+use crate::actions::{self, ActionExecutor, lock_resource};
 use crate::control::call_node_async;
 use crate::error::NodeRuntimeError;
 use crate::limits::{GUARD_STOP_NOTIFICATION_TIMEOUT, GUARD_STOP_POLL_INTERVAL};
@@ -41,16 +41,6 @@ pub fn resource_record_for_operation(operation: &Operation) -> ResourceRecord {
         stop_timeout: Duration::from_millis(operation.timeout),
         contained: operation.contained,
     }
-}
-
-pub(crate) async fn lock_resource(
-    runtime_dir: &Path,
-    rsc: &str,
-    timeout: Duration,
-) -> Option<impl Sized> {
-    let lock_dir = runtime_dir.join("turns");
-    fs::create_dir_all(&lock_dir).ok()?;
-    lock_with_timeout(&lock_dir.join(rsc), timeout).await
 }
 
 /// Takes the lock that the guard's stop command holds from before it stops `rsc` until it has

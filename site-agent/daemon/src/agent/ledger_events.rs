@@ -67,9 +67,7 @@ impl Agent {
                 if is_unreported && *tickets > 0 {
                     self.record_alarm_with_dump(
                         "session-expired",
-                        format!(
-                            "this site's session {session} expired; lost tickets: {tickets}"
-                        ),
+                        format!("this site's session {session} expired; lost tickets: {tickets}"),
                     );
                 }
             }

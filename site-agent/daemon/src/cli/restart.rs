@@ -135,7 +135,8 @@ fn warn_about_unmanaged_resources(config: &Config) {
                 eprintln!(
                     "warning: {name} has resources in maintenance or unmanaged. Those on this node \
                      stop when its lease ends,\nand stay down until the cluster manages them \
-                     again. `tierce-agent restart` would have kept them running."
+                     again. If only this node is in maintenance, they move.\n`tierce-agent \
+                     restart` would have kept them running."
                 );
             }
         }

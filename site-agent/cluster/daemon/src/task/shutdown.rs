@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tierce_cib::xml::{Document, Element};
 use tierce_coordinator::HeldLease;
 use tierce_scheduler::history::StatusChange;
 use tokio::sync::oneshot;
@@ -22,6 +23,12 @@ pub(super) struct ShutdownState {
     agent_handover_deadline: Option<Duration>,
     /// Compared with the current leases to detect the first renewal by another node's agent.
     leases_before_handover: Vec<HeldLease>,
+}
+
+/// Searches the node's permanent and transient attributes.
+fn has_maintenance_attribute(cib: &Document, node: &str) -> bool {
+    let entries = cib.root().descendants().filter(|element| element.attr("uname") == Some(node));
+    entries.flat_map(Element::descendants).any(|pair| pair.attr("name") == Some("maintenance"))
 }
 
 impl NodeTask {
@@ -65,13 +72,19 @@ impl NodeTask {
         }
         if renewed || now.monotonic >= deadline {
             shutdown.agent_handover_deadline = None;
-            let (node, name) = (self.settings.node.clone(), "shutdown".to_owned());
-            let value = Some(now.wall.epoch_seconds().to_string());
-            self.submit_status_changes(vec![StatusChange::TransientAttribute {
-                node,
-                name,
-                value,
-            }]);
+            let node = &self.settings.node;
+            let attribute = |name: &str, value| StatusChange::TransientAttribute {
+                node: node.clone(),
+                name: name.to_owned(),
+                value: Some(value),
+            };
+            let mut changes = vec![attribute("shutdown", now.wall.epoch_seconds().to_string())];
+            // Other nodes start the resources of a node that has left, even if it was in
+            // maintenance. This overrides the setting until then, so that they stop here first.
+            if has_maintenance_attribute(self.node.cib(), node) {
+                changes.push(attribute("maintenance", "false".to_owned()));
+            }
+            self.submit_status_changes(changes);
         }
         if should_stop_agent && self.agent_connection.is_some() {
             self.stop_agent("this node leaves the site");

@@ -4,12 +4,14 @@
 //! later on another node would run without a ticket. So each node repeats the probes of the
 //! resources that need a ticket and should not run there. If one runs, the node drops its history.
 //! The cluster then probes it, and stops it or puts it under the guard.
+//!
+//! The same probes notice that a resource agent or its program has been removed or installed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tierce_cib::time::Moment;
-use tierce_cib::xml::Document;
+use tierce_cib::xml::{Document, Element};
 use tierce_coordinator::Role;
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{JobKind, Operation, PreparedCluster, Task as OperationTask};
@@ -22,6 +24,7 @@ use crate::limits::STRAY_RESOURCE_SCAN_INTERVAL;
 /// The OCF exit codes with which a probe reports an active resource: running (0), promoted (8), and
 /// the degraded forms of both (190 and 191).
 const RUNNING_EXIT_CODES: [i32; 4] = [0, 8, 190, 191];
+const OCF_NOT_INSTALLED: i32 = 5;
 const OCF_NOT_RUNNING: i32 = 7;
 
 #[derive(Default)]
@@ -93,16 +96,22 @@ impl NodeTask {
         let (known, mut changes) = (self.running_resources.resource_ids(), Vec::new());
         for (rc, Operation { record, .. }) in probe_results {
             let rsc = record.rsc;
+            let search = &mut self.stray_search;
             if rc == OCF_NOT_RUNNING {
-                self.stray_search.reported_strays.remove(&rsc);
-            } else if RUNNING_EXIT_CODES.contains(&rc)
-                && !known.contains(&rsc)
-                && !self.in_flight_operations.has_non_monitor_operation(&rsc)
-                && self.stray_search.reported_strays.insert(rsc.clone())
-            {
+                search.reported_strays.remove(&rsc);
+            }
+            if known.contains(&rsc) || self.in_flight_operations.has_non_monitor_operation(&rsc) {
+                continue;
+            }
+            let is_outdated = has_installation_changed(self.node.cib(), &record.node, &rsc, rc);
+            let is_new_stray =
+                RUNNING_EXIT_CODES.contains(&rc) && search.reported_strays.insert(rsc.clone());
+            if is_new_stray {
                 self.raise_alarm(format!(
                     "{rsc} runs on this node, and the cluster has not started it"
                 ));
+            }
+            if is_outdated || is_new_stray {
                 changes.push(StatusChange::DeleteHistory {
                     node: record.node,
                     rsc,
@@ -114,6 +123,30 @@ impl NodeTask {
             self.submit_status_changes(changes);
         }
     }
+}
+
+/// True if `probe_rc` and the history disagree on whether `rsc` is installed on `node`. False after
+/// any other failure, which a new probe must not erase.
+fn has_installation_changed(cib: &Document, node: &str, rsc: &str, probe_rc: i32) -> bool {
+    let states = cib.root().child("status").into_iter().flat_map(Element::children);
+    let histories = states
+        .filter(|state| state.attr("uname") == Some(node))
+        .flat_map(Element::descendants)
+        .filter(|element| element.name() == "lrm_resource" && element.id() == Some(rsc));
+    let mut was_missing = None;
+    for entry in histories.flat_map(Element::children) {
+        match (entry.attr("operation"), entry.attr("rc-code").and_then(|rc| rc.parse().ok())) {
+            (Some("monitor"), Some(OCF_NOT_INSTALLED)) => was_missing = Some(true),
+            (_, Some(0)) | (Some("monitor"), Some(OCF_NOT_RUNNING)) => {
+                was_missing = was_missing.or(Some(false))
+            }
+            _ => return false,
+        }
+    }
+    matches!(
+        (was_missing, probe_rc),
+        (Some(false), OCF_NOT_INSTALLED) | (Some(true), OCF_NOT_RUNNING)
+    )
 }
 
 /// Returns a probe on `node` for each resource that needs a ticket. To obtain them, it runs the

@@ -77,6 +77,7 @@ impl NodeSite {
             key_files: vec![key_file.to_owned()],
             token_ms: Some(RING_TOKEN_TIMEOUT.as_millis() as u64),
             ocf_root: Some(self.node_dir(node).join("ocf")),
+            agent_state_dir: Some(self.node_dir(node).join("resource-agents")),
             fence_agent_dir: Some(self.dir.clone()),
             nodes: (0..NODES.len()).map(entry).collect(),
             ..NodeSettings::standalone(NODES[node])

@@ -23,9 +23,10 @@ if recipe | cmp -s - "$dir/recipe"; then exit 0; fi
 rm -rf --one-file-system "$root" "$dir/recipe"
 mkdir -p "$dir"
 
-# The ordinary day installs these packages again.
+# The ordinary day and the year install these packages again.
 # shellcheck disable=SC2016 # for the hook's shell
-download='cd "$1/opt" && APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get download nginx postgresql-17'
+download='cd "$1/opt" &&
+	APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get download nginx postgresql-17 booth'
 mirror=$("$(dirname "$0")/../mirror.sh")
 unshare --mount --pid --fork --kill-child --mount-proc \
 	mmdebstrap --variant=apt --include="${BASE[*]} ${PACKAGES[*]}" --customize-hook="$download" \

@@ -74,6 +74,10 @@ impl Machine {
         self.run_machine_script(&["power_on"]).map(drop)
     }
 
+    pub(crate) fn power_off(&self) -> Result<()> {
+        self.run_machine_script(&["power_off"]).map(drop)
+    }
+
     pub(crate) fn wait_for_boot(&self) -> Result<()> {
         let check = match self.init {
             InitSystem::Systemd | InitSystem::SystemdInQemu => {
@@ -108,11 +112,16 @@ impl Machine {
         self.read_file("fencings").lines().count() + unrequested
     }
 
+    /// The other end of the machine's eth0.
+    pub(crate) fn bridge_port(&self) -> String {
+        format!("{}-0", self.name)
+    }
+
     /// Attaches the machine's eth0 to the bridge, or detaches it. The link stays up, so the machine
     /// sees only packet loss.
     pub(crate) fn set_connected(&self, connected: bool) -> Result<()> {
         let master: &[_] = if connected { &["master", "br0"] } else { &["nomaster"] };
-        let link = format!("{}-0", self.name);
+        let link = self.bridge_port();
         capture_output(Command::new("ip").args(["link", "set", &link]).args(master)).map(drop)
     }
 

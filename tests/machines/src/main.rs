@@ -55,6 +55,8 @@ enum Suite {
     },
     /// Runs routine operational events, and compares their cost with their budget.
     Day(day::Options),
+    /// Plays a year of events and disasters, on Tierce and on booth with Pacemaker.
+    Year(day::year::Options),
 }
 
 fn main() -> ExitCode {
@@ -70,6 +72,10 @@ fn run(cli: &Cli) -> Result<()> {
         }
         (Suite::Day(options), None) => {
             sandbox::install_and_run_scenarios(cli, &options.setup_names()?)
+        }
+        (Suite::Year(options), None) => day::year::run_year(cli, options),
+        (Suite::Year(options), Some(name)) => {
+            day::year::play_piece(&sandbox::ScenarioPaths::new(cli, name)?, name, options)
         }
         (Suite::Pages { .. }, Some(name)) => {
             let Scenario { page, init } = Scenario::load(name)?;

@@ -12,7 +12,8 @@ use crate::parts::{
 use crate::process::{parse_command, stdout_if_success};
 use crate::runner::Part;
 use crate::setup::{
-    BUILD_PROGRAMS, BUILD_TESTS, MUTANTS_CARGO_ARGS, cargo_release_command, install_cargo_tool,
+    BUILD_DEB, BUILD_PROGRAMS, BUILD_TESTS, INSTALL_PACKAGES, MUTANTS_CARGO_ARGS,
+    cargo_release_command, install_cargo_tool,
 };
 
 const COMMANDS: &[Part] = &[
@@ -87,7 +88,7 @@ const COMMANDS: &[Part] = &[
     ),
 ];
 
-const BENCHMARKS: [(&str, &str); 9] = [
+const BENCHMARKS: [(&str, &str); 10] = [
     ("data", "PostgreSQL versus Patroni and pg_auto_failover, then faults (over an hour)"),
     ("failover", "takeover, planned move, cost of tickets and tenants, versus booth"),
     ("holes", "twelve ways in which booth has two holders at once, tried on both"),
@@ -97,7 +98,20 @@ const BENCHMARKS: [(&str, &str); 9] = [
     ("site", "a node loses its power, versus Pacemaker"),
     ("steady", "cuts, load and the shortest lease, versus keepalived and booth (40 minutes)"),
     ("switchover", "a route moves, versus birdc, vtysh, gobgp and nsupdate (15 minutes)"),
+    ("year", "365 events and 12 disasters under systemd, versus booth (hours; resumes)"),
 ];
+
+/// `bench year` needs the packages and an image with booth, unlike the other benchmarks.
+pub(crate) const YEAR_BENCHMARK: Part = Part::new("year", "plays a year of events", |cx| {
+    let image = "machines/year-image";
+    let packages = "postgresql bird2 bind9 bind9-dnsutils booth booth-pacemaker pacemaker \
+                    pacemaker-cli-utils corosync crmsh resource-agents iputils-arping \
+                    fence-agents-ipmilan ipmitool";
+    let mut build = parse_command("tests/machines/image.sh");
+    cx.run(build.arg(cx.target_path(image)).args(packages.split(' ')))?;
+    parts::run_machine_tests_with_image(cx, image, &[])
+})
+.with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB]);
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     COMMANDS.iter()

@@ -103,7 +103,8 @@ fn select_parts(argv: &[String]) -> Result<(Vec<&'static Part>, &[String])> {
         .find(|command| command.name == argv[0])
         .with_context(|| format!("there is no part {unknown}; next: tests/run --help"))?;
     commands::check_args(command, &argv[1..])?;
-    Ok((vec![command], &argv[1..]))
+    let is_year = command.name == "bench" && argv[1] == "year";
+    Ok((vec![if is_year { &commands::YEAR_BENCHMARK } else { command }], &argv[1..]))
 }
 
 #[cfg(test)]

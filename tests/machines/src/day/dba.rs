@@ -27,7 +27,7 @@ macro_rules! script_event {
     };
 }
 
-const SCRIPT_EVENTS: &[OperationalEvent] = &[
+pub(super) const SCRIPT_EVENTS: &[OperationalEvent] = &[
     script_event!("full-pool", NO_IMPACT_BUDGET),
     script_event!("silent-clients", NO_IMPACT_BUDGET),
     script_event!("hiccup", HICCUP_BUDGET),

@@ -37,7 +37,7 @@ const SLOW_RESTART_BUDGET: MaxEventCost =
     MaxEventCost { outage: RESTART_BUDGET.outage.saturating_add(STALL_DURATION), ..RESTART_BUDGET };
 /// For failures that Tierce notices only at the resource's next monitor. Until then, the service is
 /// down and the status is wrong.
-pub(super) const MONITOR_RECOVERY_BUDGET: MaxEventCost = MaxEventCost {
+const MONITOR_RECOVERY_BUDGET: MaxEventCost = MaxEventCost {
     outage: RESTART_BUDGET.outage.saturating_add(MONITOR_INTERVAL),
     false_status_time: MONITOR_INTERVAL,
     ..RESTART_BUDGET
@@ -85,7 +85,9 @@ pub(super) const OPERATIONAL_EVENTS: &[OperationalEvent] = &[
     OperationalEvent {
         name: "agent-restart",
         max_cost: ZERO_OUTAGE_BUDGET,
-        action: |_, holder| holder.run_logged("systemctl restart tierce-agent").map(drop),
+        action: |cluster, holder| {
+            holder.run_logged(cluster.setup.product.restart_command()).map(drop)
+        },
     },
     OperationalEvent { name: "upgrade-service", max_cost: RESTART_BUDGET, action: upgrade_service },
     OperationalEvent { name: "agent-crash", max_cost: ZERO_OUTAGE_BUDGET, action: crash_agent },
@@ -118,7 +120,7 @@ fn reboot_non_holders(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
 
 fn move_ticket(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     let (ticket, site) = (cluster.setup.ticket, cluster.other_site(holder)?);
-    holder.run_logged(&format!("tierce tickets move {ticket} --to {site} --yes"))?;
+    holder.run_logged(&cluster.setup.product.move_command(ticket, site))?;
     let write =
         ServiceClient::new(cluster.setup.service, holder.witness_network_address()).write(0);
     ensure!(write.is_err(), "{} still accepts writes after the move", holder.name);
@@ -154,7 +156,7 @@ fn move_with_slow_stop(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
 
 fn upgrade_others(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     let mut others = cluster.machines.iter().filter(|machine| machine.name != holder.name);
-    others.try_for_each(|machine| upgrade_tierce(cluster, machine))
+    others.try_for_each(|machine| upgrade_product(cluster, machine))
 }
 
 /// A second client sends requests almost without a pause, so that it notices even a short gap.
@@ -166,7 +168,7 @@ fn upgrade_holder(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     let address = cluster.setup.service_address.unwrap_or(holder.address);
     let mut client = ServiceClient::new(service, address);
     scope(|scope| {
-        let upgrade = scope.spawn(|| upgrade_tierce(cluster, holder));
+        let upgrade = scope.spawn(|| upgrade_product(cluster, holder));
         while !upgrade.is_finished() {
             client.request_heartbeat()?;
             sleep(Duration::from_millis(5));
@@ -177,9 +179,9 @@ fn upgrade_holder(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     Ok(())
 }
 
-/// Fails unless the new programs run afterwards. A node process and its guard keep theirs.
-fn upgrade_tierce(cluster: &Cluster<'_>, machine: &Machine) -> Result<()> {
-    machine.run_logged("dpkg -i /opt/tierce.deb")?;
+/// Fails unless Tierce's new programs run afterwards. A node process and its guard keep theirs.
+fn upgrade_product(cluster: &Cluster<'_>, machine: &Machine) -> Result<()> {
+    machine.run_logged(cluster.setup.product.upgrade_command())?;
     cluster.wait_for_health()?;
     let programs =
         machine.run_shell("for p in $(pgrep ^tierce-); do readlink /proc/$p/exe || true; done")?;
@@ -200,8 +202,8 @@ fn upgrade_service(cluster: &Cluster<'_>, _: &Machine) -> Result<()> {
     )
 }
 
-fn crash_agent(_: &Cluster<'_>, holder: &Machine) -> Result<()> {
-    holder.run_logged("systemctl kill --kill-whom=main --signal=KILL tierce-agent")?;
+fn crash_agent(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
+    holder.run_logged(cluster.setup.product.crash_command())?;
     sleep(STALL_DURATION);
     Ok(())
 }
@@ -251,4 +253,20 @@ fn run_on_servers_and_await_monitor(cluster: &Cluster<'_>, commands: &str) -> Re
     cluster.servers.iter().try_for_each(|server| server.run_logged(commands).map(drop))?;
     sleep(MONITOR_INTERVAL);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_budget_allows_overlap_reset_or_failed_command() {
+        for OperationalEvent { name, max_cost: budget, .. } in OPERATIONAL_EVENTS {
+            assert_eq!(
+                (budget.overlap, budget.machine_resets, budget.command_may_fail),
+                (None, 0, false),
+                "{name}"
+            );
+        }
+    }
 }

@@ -4,10 +4,12 @@
 mod cost;
 mod dba;
 mod events;
-mod known_faults;
+mod product;
+mod router;
 mod service;
 mod setups;
 mod witness;
+pub(crate) mod year;
 
 use std::fs;
 
@@ -15,7 +17,6 @@ use anyhow::{Context as _, Result, ensure};
 use tierce_tests::random::Random;
 
 use self::events::{OPERATIONAL_EVENTS, OperationalEvent};
-use self::known_faults::CostVerdict;
 use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup, OPT_IN_SETUP, STORE_SETUPS};
 use self::witness::ClusterWitness;
 use crate::find_by_name;
@@ -82,7 +83,6 @@ fn select_named_or_all<'a, T>(
     names.iter().map(|name| find_by_name(table, name, name_of)).collect()
 }
 
-/// Builds the setup `name` from its documentation page, without the teardown, then runs the events.
 /// Fails if an event exceeds its budget.
 pub(crate) fn run_events_on_setup(
     paths: &ScenarioPaths,
@@ -90,6 +90,31 @@ pub(crate) fn run_events_on_setup(
     options: &Options,
 ) -> Result<()> {
     let setup: &ClusterSetup = find_by_name(options.available_setups(), name, |setup| setup.name)?;
+    observe_setup(paths, setup, |cluster, witness| {
+        let mut failures = Vec::new();
+        for event in options.build_event_sequence()? {
+            let (cost, recovery) =
+                witness.measure_cost(event.name, |holder| (event.action)(cluster, holder))?;
+            recovery?;
+            let violations = cost.violations(&event.max_cost);
+            let verdict =
+                if violations.is_empty() { "ok".into() } else { format!("FAILED {violations:?}") };
+            println!("{name:<9} {:<16} {cost}: {verdict}", event.name);
+            if !violations.is_empty() {
+                failures.push(format!("{}: {cost}: {verdict}", event.name));
+            }
+        }
+        ensure!(failures.is_empty(), "events have exceeded their budget:\n{}", failures.join("\n"));
+        Ok(())
+    })
+}
+
+/// Builds `setup` from its pages, without the teardown, and runs `scenario` once it serves.
+fn observe_setup(
+    paths: &ScenarioPaths,
+    setup: &ClusterSetup,
+    scenario: impl FnOnce(&Cluster<'_>, &ClusterWitness<'_>) -> Result<()>,
+) -> Result<()> {
     let mut page = RunnableDocPage::load(setup.page_paths)?;
     let teardown =
         page.command_blocks.iter().position(|block| block.commands.contains("tickets revoke"));
@@ -104,21 +129,12 @@ pub(crate) fn run_events_on_setup(
     }
     testbed.run_page(&page)?;
     testbed.power_on()?;
+    if setup.is_routed {
+        router::add_client_route()?;
+    }
 
     ClusterWitness::observe_during(&cluster, |witness| {
-        let mut failures = Vec::new();
         witness.wait_for_recovery().context("after the page")?;
-        for event in options.build_event_sequence()? {
-            eprintln!("== {}, {}", event.name, cluster.servers[0].run_shell("date +%T")?.trim());
-            let cost = witness.measure_cost(|holder| (event.action)(&cluster, holder));
-            let cost = cost.with_context(|| format!("after {}", event.name))?;
-            let verdict = known_faults::evaluate_cost(name, event, &cost);
-            println!("{name:<9} {:<16} {cost}: {verdict}", event.name);
-            if let CostVerdict::Failed(_) = verdict {
-                failures.push(format!("{}: {cost}: {verdict}", event.name));
-            }
-        }
-        ensure!(failures.is_empty(), "events have exceeded their budget:\n{}", failures.join("\n"));
-        Ok(())
+        scenario(&cluster, witness)
     })
 }

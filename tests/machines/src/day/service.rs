@@ -130,6 +130,11 @@ impl ServiceClient {
         Self { service, address, connection: None }
     }
 
+    /// An open connection stays with its server.
+    pub(super) fn set_address(&mut self, address: Ipv4Addr) {
+        self.address = address;
+    }
+
     /// Succeeds only if the service has acknowledged the write.
     pub(super) fn write(&mut self, id: u64) -> Result<()> {
         match self.service {

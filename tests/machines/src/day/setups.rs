@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tierce_tests::wait::Wait;
 
+use super::product::Product;
 use super::service::ServiceKind;
 use crate::machine::Machine;
 use crate::testbed::Testbed;
@@ -34,6 +35,11 @@ pub(super) struct ClusterSetup {
     /// The address that moves with the ticket. If it is `None`, the client tries each server in
     /// turn.
     pub(super) service_address: Option<Ipv4Addr>,
+    pub(super) product: Product,
+    /// The last machine is a router and name server. The client uses it, and no event touches it.
+    pub(super) is_routed: bool,
+    /// Whether the witness compares `tierce status` with what the client sees.
+    pub(super) samples_status: bool,
 }
 
 const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {
@@ -43,6 +49,9 @@ const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {
     ticket: "web",
     sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("london", &["london"])],
     service_address: SERVICE_ADDRESS,
+    product: Product::Tierce,
+    is_routed: false,
+    samples_status: true,
 };
 
 const DATABASE_SETUP: ClusterSetup = ClusterSetup {
@@ -52,6 +61,7 @@ const DATABASE_SETUP: ClusterSetup = ClusterSetup {
     ticket: "orders",
     sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("rome", &["rome"])],
     service_address: None,
+    ..SINGLE_NODE_SETUP
 };
 
 /// Valkey needs an image of its own.
@@ -105,6 +115,34 @@ pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
     },
 ];
 
+const ROUTER_PAGE: &str = "tests/machines/pages/year-core.md";
+const ROUTED_SETUP: ClusterSetup = ClusterSetup {
+    name: "web",
+    page_paths: &[ROUTER_PAGE, "tests/machines/pages/year-web.md"],
+    sites: [SiteLayout::new("paris", &["p1", "p2"]), SiteLayout::new("london", &["l1", "l2"])],
+    service_address: Some(Ipv4Addr::new(192, 0, 2, 10)),
+    is_routed: true,
+    samples_status: false,
+    ..SINGLE_NODE_SETUP
+};
+
+pub(super) const YEAR_SETUPS: &[ClusterSetup; 3] = &[
+    ROUTED_SETUP,
+    ClusterSetup {
+        name: "booth",
+        page_paths: &[ROUTER_PAGE, "tests/machines/pages/year-booth.md"],
+        product: Product::Booth,
+        ..ROUTED_SETUP
+    },
+    ClusterSetup {
+        page_paths: &[ROUTER_PAGE, "tests/machines/pages/year-database.md"],
+        service_address: ROUTED_SETUP.service_address,
+        is_routed: true,
+        samples_status: false,
+        ..DATABASE_SETUP
+    },
+];
+
 /// A set-up on its running machines.
 pub(super) struct Cluster<'a> {
     pub(super) setup: &'a ClusterSetup,
@@ -117,7 +155,8 @@ impl<'a> Cluster<'a> {
     pub(super) fn new(setup: &'a ClusterSetup, testbed: &'a Testbed) -> Result<Self> {
         let servers =
             setup.sites.iter().flat_map(|site| site.machines).map(|name| testbed.machine(name));
-        Ok(Self { setup, machines: &testbed.machines, servers: servers.collect::<Result<_>>()? })
+        let machines = &testbed.machines[..testbed.machines.len() - usize::from(setup.is_routed)];
+        Ok(Self { setup, machines, servers: servers.collect::<Result<_>>()? })
     }
 
     pub(super) fn addresses_for_clients(&self) -> Vec<Ipv4Addr> {
@@ -131,6 +170,19 @@ impl<'a> Cluster<'a> {
         let other =
             self.setup.sites.iter().find(|site| !site.machines.contains(&machine.name.as_str()));
         Ok(other.context("the machine belongs to both sites")?.name)
+    }
+
+    /// Returns the servers at the site of `machine`, and those at the other site.
+    pub(super) fn split_by_site(&self, machine: &Machine) -> (Vec<&'a Machine>, Vec<&'a Machine>) {
+        let is_at_first = |m: &Machine| self.setup.sites[0].machines.contains(&m.name.as_str());
+        self.servers.iter().partition(|server| is_at_first(server) == is_at_first(machine))
+    }
+
+    /// Returns the machine that renews the lease for the site of `holder`.
+    pub(super) fn acting_node(&self, holder: &Machine) -> Result<&'a Machine> {
+        let (nodes, test) = (self.split_by_site(holder).0, self.setup.product.acting_node_test());
+        let acting = nodes.iter().find(|node| nodes.len() == 1 || node.run_shell(test).is_ok());
+        acting.copied().context("no node acts for the site")
     }
 
     /// Inspects the standbys directly. The client would not notice a second machine with the
@@ -148,9 +200,11 @@ impl<'a> Cluster<'a> {
     pub(super) fn wait_for_health(&self) -> Result<()> {
         let wait =
             Wait::new("the status ok", RECOVERY_TIMEOUT).with_interval(Duration::from_millis(500));
-        let check = |server: &&Machine| server.run_shell("tierce status --check").map(drop);
-        let status =
-            || self.servers[0].run_shell("tierce status").unwrap_or_else(|e| format!("{e:#}"));
+        let product = self.setup.product;
+        let check = |server: &&Machine| server.run_shell(product.health_command()).map(drop);
+        let status = || {
+            self.servers[0].run_shell(product.status_command()).unwrap_or_else(|e| format!("{e:#}"))
+        };
         Ok(wait.with_diagnostics(status).try_until(|| self.servers.iter().try_for_each(check))?)
     }
 }

@@ -13,6 +13,7 @@ use tierce_api::control::StatusView;
 use tierce_tests::wait::Wait;
 
 use super::cost::{EventCost, EventObservations, STATUS_SAMPLE_INTERVAL, ServiceInstance};
+use super::router::Resolver;
 use super::service::{REQUEST_INTERVAL, ServiceClient};
 use super::setups::{Cluster, RECOVERY_TIMEOUT};
 use crate::machine::Machine;
@@ -58,7 +59,9 @@ impl<'a> ClusterWitness<'a> {
             let _stop = StopOnDrop(&witness.should_stop);
             scope.spawn(|| witness.send_writes());
             scope.spawn(|| witness.receive_heartbeats(&sink));
-            scope.spawn(|| witness.sample_status());
+            if cluster.setup.samples_status {
+                scope.spawn(|| witness.sample_status());
+            }
             for server in &cluster.servers {
                 let mut client = witness.direct_client(server);
                 scope.spawn(move || {
@@ -74,28 +77,35 @@ impl<'a> ClusterWitness<'a> {
         })
     }
 
-    /// Calls `action` with the machine that currently runs the service. Fails if the cluster does
-    /// not recover afterwards.
+    /// Calls `action` with the machine that currently runs the service. Returns the cost, and
+    /// whether the cluster has recovered. If it has not, the cost counts until the timeout.
     pub(super) fn measure_cost(
         &self,
+        event: &str,
         action: impl FnOnce(&Machine) -> Result<()>,
-    ) -> Result<EventCost> {
+    ) -> Result<(EventCost, Result<()>)> {
+        let holder = self.active_machine()?;
+        eprintln!("== {event}, {}, at {}", holder.run_shell("date +%T")?.trim(), holder.name);
         let count_resets =
             || self.cluster.machines.iter().map(Machine::unrequested_reset_count).sum::<usize>();
         let resets_before = count_resets();
         self.lock_observations().current_event.reset_for_next_event();
-        let result = action(self.active_machine()?).inspect_err(|error| eprintln!("{error:#}"));
-        self.wait_for_recovery()
-            .with_context(|| self.lock_observations().current_event.compute_cost())?;
-        self.cluster.verify_standbys_lack_address(self.active_machine()?)?;
-        let lost_writes = self.count_lost_writes()?;
-        let (resets, command_failed) = (count_resets() - resets_before, result.is_err());
-        Ok(EventCost {
-            lost_writes,
-            machine_resets: resets,
-            command_failed,
+        let result = action(holder).inspect_err(|error| eprintln!("{error:#}"));
+        let lost_writes = self.wait_for_recovery().and_then(|()| {
+            self.cluster.verify_standbys_lack_address(self.active_machine()?)?;
+            self.count_lost_writes()
+        });
+        if lost_writes.is_err() {
+            self.lock_observations().current_event.write_ack_times.push(Instant::now());
+        }
+        let cost = EventCost {
+            lost_writes: *lost_writes.as_ref().unwrap_or(&0),
+            machine_resets: count_resets() - resets_before,
+            command_failed: result.is_err(),
             ..self.lock_observations().current_event.compute_cost()
-        })
+        };
+        let recovery = lost_writes.map(drop).with_context(|| format!("after {event}: {cost}"));
+        Ok((cost, recovery))
     }
 
     pub(super) fn wait_for_recovery(&self) -> Result<()> {
@@ -113,7 +123,9 @@ impl<'a> ClusterWitness<'a> {
         Wait::new("a single active machine", RECOVERY_TIMEOUT).try_until(has_single_sender)?;
         let has_health_sample =
             || !self.lock_observations().current_event.health_samples.is_empty();
-        Wait::new("a readable status", RECOVERY_TIMEOUT).try_until(has_health_sample)?;
+        if self.cluster.setup.samples_status {
+            Wait::new("a readable status", RECOVERY_TIMEOUT).try_until(has_health_sample)?;
+        }
         // Check the health again, because the first check may have seen a status from before the
         // event.
         self.cluster.wait_for_health()
@@ -146,10 +158,17 @@ impl<'a> ClusterWitness<'a> {
             (self.cluster.setup.service, self.cluster.addresses_for_clients());
         let mut clients: Vec<_> =
             addresses.into_iter().map(|a| ServiceClient::new(service, a)).collect();
+        let mut resolver = self.cluster.setup.is_routed.then(Resolver::default);
+        let mut write = |client: &mut ServiceClient, id| {
+            if let Some(resolver) = &mut resolver {
+                client.set_address(resolver.resolve()?);
+            }
+            client.write(id)
+        };
         let mut id = 0;
         self.repeat_until_stopped(REQUEST_INTERVAL, || {
             id += 1;
-            if clients[0].write(id).is_ok() {
+            if write(&mut clients[0], id).is_ok() {
                 let mut observations = self.lock_observations();
                 observations.acknowledged_ids.insert(id);
                 observations.current_event.write_ack_times.push(Instant::now());

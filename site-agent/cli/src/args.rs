@@ -85,7 +85,7 @@ pub(crate) enum Command {
     Report(report::ReportArgs),
     /// Lists or runs drills. A drill rehearses a failover and reports the result.
     Drill(drill::DrillArgs),
-    /// Runs a test cluster on this machine through eight scenarios, and checks each result.
+    /// Runs a test cluster on this machine through nine scenarios, and checks each result.
     Demo(DemoArgs),
     /// Runs a test network of real routers, name servers and sites on this machine.
     #[command(disable_help_flag = true)]

@@ -182,7 +182,10 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         })
     }),
     long_job_requiring_root("data-commands", "sets databases up, and restarts them", |cx| {
-        parts::run_machine_tests(cx, &["pages", "data-maintenance", "data-setup-nodes"])
+        parts::run_machine_tests(
+            cx,
+            &["pages", "data-maintenance", "data-setup-nodes", "postgresql-accidents"],
+        )
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("kubernetes", "runs a Deployment under a ticket", run_kubernetes_test),

@@ -76,7 +76,7 @@ fn spawn_fake_node(socket: &Path) {
             "paths": [] })
     });
     let reply = json!({ "Ok": {
-        "node": "paris-1", "quorate": true, "awaits_proof": false, "why": "2 of 3 votes",
+        "node": "paris-1", "quorate": true, "awaitsProof": false, "why": "2 of 3 votes",
         "votes": 2, "needed": 2, "expected": 3, "nodes": nodes, "key": "", "findings": [],
     }});
     let listener = UnixListener::bind(socket).unwrap();

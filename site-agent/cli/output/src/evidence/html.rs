@@ -302,7 +302,7 @@ fn render_phases(report: &Report) -> Markup {
         [
             html! { (number) " " (phase.name) },
             html! { (phase.site) @if phase.term > 0 { " " small { "term " (phase.term) } } },
-            html! { b { (render_millis(phase.rto_ms)) } },
+            html! { strong { (render_millis(phase.rto_ms)) } },
             render_millis(phase.predicted_ms),
             render_millis(phase.bound_ms + phase.allowance_ms),
             html! { (phase.format_lost_writes()) },

@@ -50,12 +50,12 @@ pub fn render_overview(overview: &ClusterOverview) -> Markup {
     html! {
         (render_nodes(overview))
         (render_card("Copies of data", &copies, Tierce::Status, |(ticket, copy)| html! {
-            span { b { (ticket) } " at " (copy.site) }
+            span { strong { (ticket) } " at " (copy.site) }
             (status_badge(tone_for_copy_state(copy.state), copy.state.word()))
             p.dim { (format_copy_detail(copy)) }
         }))
         (render_card(routes_title, &routes, Tierce::Route, |route| html! {
-            span { b { (route.ticket) } " " (route.prefix) }
+            span { strong { (route.ticket) } " " (route.prefix) }
             (status_badge(route.grade, &route.state))
             p.dim {
                 (route.announced_by) @if !route.router.is_empty() { " to " (route.router) } ", "
@@ -63,7 +63,7 @@ pub fn render_overview(overview: &ClusterOverview) -> Markup {
             }
         }))
         (render_card("Names", &names, Tierce::Dns, |name| html! {
-            span { b { (name.name) } @if let Some(site) = &name.site { " at " (site) } }
+            span { strong { (name.name) } @if let Some(site) = &name.site { " at " (site) } }
             (status_badge(name.grade, &name.state))
             p.dim {
                 @if !name.addresses.is_empty() { (name.addresses.join(" ")) ", from " }
@@ -89,7 +89,7 @@ fn render_nodes(overview: &ClusterOverview) -> Markup {
         section.card {
             h2 { "Nodes " small { "of " (overview.member) } }
             (render_list(&members, Tierce::Nodes, |node| html! {
-                b { (node.name) } (status_badge(node.grade, &node.state))
+                strong { (node.name) } (status_badge(node.grade, &node.state))
             }))
             p.dim { (status_badge(tone, quorum)) ": " (nodes.quorum_reason) }
         }
@@ -109,7 +109,7 @@ pub fn render_headroom(headroom: &HeadroomView) -> Markup {
     html! {
         div.headroom.(css_class(tone)) title=(tooltip) {
             p.dim {
-                "lease headroom " b { (format_millis(headroom.least_ms)) }
+                "lease headroom " strong { (format_millis(headroom.least_ms)) }
                 " of " (format_millis(headroom.full_ms))
                 @if headroom.tight { " " (status_badge(tone, "low")) }
             }

@@ -138,7 +138,7 @@ fn has_installation_changed(cib: &Document, node: &str, rsc: &str, probe_rc: i32
         match (entry.attr("operation"), entry.attr("rc-code").and_then(|rc| rc.parse().ok())) {
             (Some("monitor"), Some(OCF_NOT_INSTALLED)) => was_missing = Some(true),
             (_, Some(0)) | (Some("monitor"), Some(OCF_NOT_RUNNING)) => {
-                was_missing = was_missing.or(Some(false))
+                was_missing = was_missing.or(Some(false));
             }
             _ => return false,
         }

@@ -22,7 +22,7 @@
 //! | [`findings`] | findings about the cluster's health, for `tierce status` |
 //! | [`observation`] | the state of each ticket's service, for the site's agent |
 //! | [`inventory`] | which resources of a CIB are contained |
-//! | [`carrier`] | which interfaces have no carrier |
+//! | [`interfaces`] | the carrier and the addresses of interfaces |
 //! | [`store`] | the CIB on disk: intact after any crash, with ten versions |
 //! | [`metrics`] | Prometheus metrics |
 //! | [`settings`] | the node's settings file |

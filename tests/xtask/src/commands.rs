@@ -128,7 +128,8 @@ pub(crate) fn check_args(part: &Part, args: &[String]) -> Result<()> {
     match part.name {
         "bench" if BENCHMARKS.iter().all(|(name, _)| *name != first) => bail!(
             "name a benchmark. They need an idle machine, and all but `scheduler` need root.\n{}\n\
-             options: --check (exit 1 on a missed target), --json FILE, --only PART,.., --help",
+             options: --check (exit 1 on a missed target), --json FILE, --only PART,.., --help\n\
+             `year` has other options: see docs/evidence/year.md",
             BENCHMARKS.map(|(name, description)| format!("  {name:<11} {description}")).join("\n")
         ),
         "bench" if first != "scheduler" && !nix::unistd::geteuid().is_root() => {

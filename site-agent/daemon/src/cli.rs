@@ -185,7 +185,6 @@ fn finish_early_boot_command(result: Result<(), impl Display>) -> ExitCode {
 }
 
 fn run_agent(path: &Path, foreground: bool) -> ExitCode {
-    crate::heap::tune_allocator();
     // An agent that has restarted with `exec` inherits the zombies of its previous run.
     while waitpid(None, Some(WaitPidFlag::WNOHANG))
         .is_ok_and(|child| child != WaitStatus::StillAlive)
@@ -235,12 +234,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         Ok(guard) => guard,
         Err(e) => return print_start_error(&e, remedy!("the message above")),
     };
-    // Blocking tasks share locks with the lease's threads, so busy processes must not starve them.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .on_thread_start(tierce_sys::priority::prefer_current_thread)
-        .enable_all()
-        .build();
-    let runtime = match runtime {
+    let runtime = match tierce_sys::priority::build_main_runtime() {
         Ok(runtime) => runtime,
         Err(e) => {
             return print_start_error(

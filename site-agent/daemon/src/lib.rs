@@ -49,7 +49,6 @@ mod endpoint_report;
 mod format;
 mod handler;
 mod health;
-mod heap;
 mod history;
 mod keys;
 mod lending;

@@ -26,11 +26,6 @@ pub const MAX_PENDING_RECORDER_DUMPS: usize = 4;
 /// An automatic dump of the flight recorder is skipped below this free space, which is four times
 /// the size of a dump.
 pub const MIN_FREE_BYTES_FOR_DUMP: u64 = 16 * 1024 * 1024;
-/// Freed blocks of at least this size return to the system. It is glibc's initial value.
-pub const MMAP_THRESHOLD_BYTES: i32 = 128 * 1024;
-/// Enough for each long-lived thread to have its own.
-pub const MAX_MALLOC_ARENAS: i32 = 16;
-pub const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(10);
 pub const MAX_HISTORY_RESULTS: u32 = 10_000;
 
 pub const DISK_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -206,6 +206,23 @@ impl CpuBudget {
     }
 }
 
+/// Builds the runtime for a daemon's main loop, on the calling thread.
+///
+/// Blocking tasks share locks with the lease's threads, so busy processes must not starve them.
+/// Their threads outlast the usual monitor intervals, because the loop waits for each new one.
+///
+/// # Errors
+///
+/// Fails if the process has no file descriptors left.
+#[cfg(feature = "runtime")]
+pub fn build_main_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .on_thread_start(prefer_current_thread)
+        .thread_keep_alive(Duration::from_mins(10))
+        .enable_all()
+        .build()
+}
+
 /// A tokio runtime on a thread of its own, with [`Priority::Protocol`]. Its tasks must not block.
 /// Dropping it cancels them, and does not wait for its blocking pool.
 #[cfg(feature = "runtime")]

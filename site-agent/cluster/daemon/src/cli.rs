@@ -130,7 +130,7 @@ fn run_node(path: &Path, recorder_location: RecorderLocation) -> Result<(), BoxE
         tracing::info!("cannot lock the program in memory, so paging can delay it: {error}");
     }
     let _priority = elevate_current_thread(Priority::MainLoop);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tierce_sys::priority::build_main_runtime()?;
     runtime.block_on(async {
         let server = bind_control_socket(&settings.control_socket)?;
         let metrics_listener = match settings.metrics_address {

@@ -244,12 +244,16 @@ pub(crate) async fn run(
     stop_command: Option<Vec<String>>,
 ) -> Result<ExitAction, StartError> {
     let mut signals = SignalListener::new().map_err(StartError::io("listening for signals"))?;
-    match Box::pin(run_in_role(backend, config, path, stop_command, &mut signals)).await? {
-        ExitAction::Restart if signals.uninstall_and_poll_termination().await => {
-            Ok(ExitAction::Exit(ExitCode::SUCCESS))
-        }
-        exit_action => Ok(exit_action),
+    let mut exit_action =
+        Box::pin(run_in_role(backend, config, path, stop_command, &mut signals)).await?;
+    if matches!(exit_action, ExitAction::Restart) && signals.uninstall_and_poll_termination().await
+    {
+        exit_action = ExitAction::Exit(ExitCode::SUCCESS);
     }
+    if matches!(exit_action, ExitAction::Exit(code) if code == ExitCode::SUCCESS) {
+        startup::notify_systemd_of_stop();
+    }
+    Ok(exit_action)
 }
 
 async fn run_in_role(
@@ -309,7 +313,7 @@ async fn run_in_role(
     let shutdown = agent.run_event_loop(signals).await;
     // After this message, systemd would wait for the exit of a process that only restarts itself.
     if !matches!(shutdown, ShutdownKind::Restart(_) | ShutdownKind::Deactivated(_)) {
-        startup::notify_systemd(&[sd_notify::NotifyState::Stopping]);
+        startup::notify_systemd_of_stop();
     }
     Ok(agent.shut_down(shutdown).await)
 }

@@ -14,6 +14,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -326,7 +327,6 @@ pub(super) async fn start_agent(
     tokio::spawn(super::copies::supervise_copies(shared.clone()));
     tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
     tokio::spawn(crate::keys::proposal::maintain_key_list(shared.clone()));
-    tokio::spawn(crate::heap::trim_after_growth());
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
     tokio::spawn(crate::path_mtu::monitor_path_mtus(shared.clone()));
     if let crate::backend::AgentRole::Elected(node) = backend.agent_role() {
@@ -404,10 +404,23 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
     })
 }
 
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Also switches the watchdog off. systemd has done so when the stop began, but a later ping has
+/// armed it again, and would get the agent killed in the middle of a slow stop.
+pub(super) fn notify_systemd_of_stop() {
+    if !IS_STOPPING.swap(true, Ordering::Relaxed) {
+        notify_systemd(&[NotifyState::Stopping, NotifyState::WatchdogUsec(0)]);
+    }
+}
+
 /// Feeds systemd's watchdog, and raises its timeout to the promise time if the unit's is shorter.
 /// Otherwise systemd would kill the agent for a pause that the lease survives.
 pub(super) fn notify_systemd_watchdog(promise: std::time::Duration) {
     let Some(unit_timeout) = sd_notify::watchdog_enabled() else { return };
+    if IS_STOPPING.load(Ordering::Relaxed) {
+        return;
+    }
     let timeout_us = u32::try_from(unit_timeout.max(promise).as_micros()).unwrap_or(u32::MAX);
     let message = format!("{}\n{}\n", NotifyState::Watchdog, NotifyState::WatchdogUsec(timeout_us));
     if let Err(e) = try_send_notification(&message) {

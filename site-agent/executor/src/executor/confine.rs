@@ -320,7 +320,9 @@ impl Executor {
         let placeholder = tokio::task::spawn_blocking(spawn).await.map_err(io::Error::other)??;
         let pid = placeholder.id().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.0.systemd.move_process_to_new_scope(settings, id, pid).await?;
-        let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+        // This file waits for the kernel's global lock on cgroups.
+        let read = move || std::fs::read_to_string(format!("/proc/{pid}/cgroup"));
+        let cgroups = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??;
         let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
         let scope = resolve_cgroup_path(Path::new(path))?;
         if !scope.path().starts_with(parent.path()) {

@@ -1,5 +1,6 @@
 //! Inequality I6 with real processes, and with the token timeout that the profile `lan` gives.
 
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -63,4 +64,28 @@ fn client_survives_pause_of_each_node_and_death_of_acting_node() {
     sites.bmc(acting).lock_machine().power_off();
     sleep(LAPSE_TIME);
     assert!(client.send_command("INCR requests").is_some(), "{}", sites.log_tails());
+}
+
+/// A fork waits in the kernel while another process changes its cgroup.
+#[test]
+fn node_keeps_ring_and_service_while_its_forks_are_slow() {
+    if !has_prerequisites(&["/usr/bin/strace"]) {
+        return;
+    }
+    let options = MultiNodeOptions {
+        uses_profile_token: true,
+        ..default_rig_options(60, ClusterStack::Tierce)
+    };
+    let (sites, host) = start_sites_with_extra_resources(&options, "", "");
+    let processes = sites.bmc(host).lock_machine().processes();
+    let (node, _) = processes.iter().find(|(_, name)| name.contains("tierce-site-nod")).unwrap();
+    let strace = "12 strace -f -e trace=clone -e inject=clone:delay_enter=5s -p";
+    let trace = Command::new("timeout").args(strace.split(' ')).arg(node.to_string()).output();
+    let trace = String::from_utf8(trace.unwrap().stderr).unwrap();
+
+    let logs = sites.log_tails();
+    assert!(kill(*node, None).is_ok(), "the node was fenced{logs}");
+    assert!(trace.contains("(DELAYED)"), "{trace}");
+    assert!(!logs.contains("the guard is stopping"), "{logs}");
+    assert_eq!(sites.machines_running_witness("web"), [host], "{logs}");
 }

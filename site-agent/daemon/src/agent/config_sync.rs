@@ -356,24 +356,34 @@ async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     if !matches!(shared.member.execute_command(Command::Read).await, CommandOutcome::Done { .. }) {
         return None;
     }
+    let digest = config.shared_settings_digest();
     let compared = shared.member.inspect(move |member, _| {
         let registry = member.registry()?;
         let ledger_timing = member.ledger()?.configuration().0.timing;
         let diff = diff_tickets(registry, configured, ledger_timing, &timing);
-        let timing = Some(timing)
-            .filter(|timing| *timing != ledger_timing && all_site_configs_match(member, registry));
+        let timing = Some(timing).filter(|timing| {
+            *timing != ledger_timing && all_site_configs_match(member, registry, digest)
+        });
         Some(ConfigDiff { new_timing: timing, ..diff })
     });
     compared.await.flatten()
 }
 
-/// Returns true if all sites have announced the same configuration digest as this one. A site whose
-/// digest is unknown counts as a mismatch.
-pub(super) fn all_site_configs_match(member: &Member, registry: &Registry) -> bool {
-    let MemberSettings { name, config_digest: digest, .. } = member.settings();
+/// Returns true if all sites have announced `digest`. A site whose digest is unknown counts as a
+/// mismatch.
+///
+/// `digest` must be that of the configuration which the caller would write to the ledger. A reload
+/// announces the new digest while other tasks still have the old configuration.
+pub(super) fn all_site_configs_match(
+    member: &Member,
+    registry: &Registry,
+    digest: [u8; 16],
+) -> bool {
+    let MemberSettings { name, config_digest, .. } = member.settings();
     let same =
-        |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.config_digest == *digest);
-    registry.voting_site_names().iter().all(|site| site == name || same(site))
+        |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.config_digest == digest);
+    *config_digest == digest
+        && registry.voting_site_names().iter().all(|site| site == name || same(site))
 }
 
 /// Also holds between the steps, because the ledger does not say whether anybody has waited.

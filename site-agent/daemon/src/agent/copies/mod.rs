@@ -47,9 +47,11 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
     let mut synced_index = None;
     let mut stuck_since = BTreeMap::new();
     let (mut config, started_at) = (shared.config(), Instant::now());
+    let mut digest = config.shared_settings_digest();
     loop {
         if !Arc::ptr_eq(&config, &shared.config()) {
             (config, synced_index) = (shared.config(), None);
+            digest = config.shared_settings_digest();
         }
         let with_data =
             config.tickets.iter().filter_map(|ticket| Some((&ticket.name, ticket.data.as_ref()?)));
@@ -82,7 +84,7 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
             } else {
                 commands_to_sync_data_config(member, &configured)
             };
-            let configs_match = all_site_configs_match(member, member.registry()?);
+            let configs_match = all_site_configs_match(member, member.registry()?, digest);
             Some((
                 changes.is_empty().then_some(applied),
                 if configs_match { changes } else { Vec::new() },

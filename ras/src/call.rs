@@ -123,6 +123,8 @@ pub(crate) struct AgentCall {
     pub(crate) deadline: Instant,
     /// The time between two monitors. `None` for a probe.
     pub(crate) monitor_interval: Option<Duration>,
+    /// Set for a monitor of the role `Stopped`.
+    pub(crate) expects_stopped: bool,
     /// `OCF_CHECK_LEVEL`: 0 for a cheap check, 10 for a thorough one.
     pub(crate) check_level: u32,
     /// The resource is an instance of a promotable clone.
@@ -162,6 +164,7 @@ impl AgentCall {
             resource_name: instance.cloned().unwrap_or_else(|| "default".to_owned()),
             deadline: Instant::now()
                 + timeout / TIMEOUT_RESERVE_DIVISOR * (TIMEOUT_RESERVE_DIVISOR - 1),
+            expects_stopped: others.get("OCF_RESKEY_CRM_meta_role").is_some_and(|r| r == "Stopped"),
             monitor_interval: ms("OCF_RESKEY_CRM_meta_interval"),
             check_level: number("OCF_CHECK_LEVEL").unwrap_or(0) as u32,
             is_promotable: promoted.iter().any(|name| number(name).is_some_and(|max| max > 0)),

@@ -51,6 +51,10 @@ async fn query_authoritative(
 ) -> Result<Vec<Record>, ExchangeError> {
     let server = stream.server_addr();
     let response = send_query(stream, name, record_type, deadline).await?;
+    if let Some(child) = find_child_zone(&response, &names.zone, name) {
+        let reason = format!("{name} is in the zone {child}; configure that zone and its primary");
+        return Err(ExchangeError::Failed(DnsError::InvalidResponse { server, reason }));
+    }
     Err(ExchangeError::Failed(match response.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => {
             return Ok(response.answers);
@@ -64,6 +68,14 @@ async fn query_authoritative(
         }
         code => DnsError::Refused { server, code },
     }))
+}
+
+/// Finds a zone cut between `zone` and `name`. An update of `zone` would succeed, but no client
+/// would see it.
+fn find_child_zone<'a>(response: &'a Message, zone: &Name, name: &Name) -> Option<&'a Name> {
+    let marks_zone = |r: &&Record| matches!(r.record_type(), RecordType::SOA | RecordType::NS);
+    let mut zones = response.authorities.iter().filter(marks_zone).map(|record| &record.name);
+    zones.find(|apex| apex.num_labels() > zone.num_labels() && apex.zone_of(name))
 }
 
 /// Returns `None` if there is no fence record, even if a wildcard answers in its place.

@@ -3,7 +3,7 @@
 pub(crate) mod repair;
 
 use crate::clock::{Deadline, SuspendDetector};
-use crate::intent::IntentStore;
+use crate::intent::{IntentStore, SHUT};
 use crate::limits::{
     MAX_ELEMENTS_PER_MESSAGE, MAX_GUARDED_ADDRESSES, MAX_LEASE, MIN_LEASE, OPEN_UNTIL_SHUT_TIMEOUT,
 };
@@ -365,7 +365,11 @@ impl Gate {
         // never be later than the kernel's. Therefore shorten the intents before changing the
         // kernel's timeouts, and extend them only afterwards.
         self.update_intents(addresses, |intent| {
-            intent.open_until = intent.open_until.min(deadline);
+            intent.open_until = if intent.open_until == SHUT {
+                Deadline(0)
+            } else {
+                intent.open_until.min(deadline)
+            };
         });
         for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             match self.renew_in_one_transaction(chunk, deadline) {
@@ -451,7 +455,7 @@ impl Gate {
         if !self.is_open_by_address.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
         }
-        let has_changed = self.update_intents(&[address], |intent| intent.open_until = Deadline(0));
+        let has_changed = self.update_intents(&[address], |intent| intent.open_until = SHUT);
         self.delete_from_all_tables(open_set_name(address.is_ipv6()), address, has_changed)?;
         self.is_open_by_address.insert(address, false);
         Ok(())
@@ -484,7 +488,7 @@ impl Gate {
         address: IpAddr,
         may_race_repair: bool,
     ) -> Result<(), GateError> {
-        match self.send_batch(|batch| batch.delete_elements(table, set, &[address])) {
+        match self.send_batch(|batch| batch.delete_elements_if_present(table, set, &[address])) {
             Err(Errno::ENOENT) if may_race_repair => {
                 self.advance_ruleset_generation()?;
                 self.delete_from_table(table, set, address, false)

@@ -10,6 +10,9 @@ use tierce_sys::fs::AtomicWrite;
 use crate::clock::Deadline;
 
 const REPAIR_MARKER_SUFFIX: &str = ".repaired";
+/// The `open_until` of an address that was shut on purpose. Any other past deadline may lag behind
+/// the kernel's, so only this one lets a repair shut the address.
+pub(crate) const SHUT: Deadline = Deadline(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddressIntent {

@@ -262,6 +262,18 @@ impl<'a> NftBatch<'a> {
         self.put_element_operation(NftOperation::DelElements, 0, table, set, addresses, None);
     }
 
+    /// Adds the elements first, so that the transaction succeeds. The kernel needs tens of
+    /// milliseconds to abort one, which would delay the renewals of a site with many addresses.
+    pub(crate) fn delete_elements_if_present(
+        &mut self,
+        table: TableFamily,
+        set: &str,
+        addresses: &[IpAddr],
+    ) {
+        self.add_elements(table, set, addresses, None);
+        self.delete_elements(table, set, addresses);
+    }
+
     fn put_element_operation(
         &mut self,
         op: NftOperation,

@@ -38,6 +38,9 @@ const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
 const IFLA_AF_SPEC: u16 = 26;
 const IFLA_INET_CONF: u16 = 1;
+const IFLA_INET6_CONF: u16 = 2;
+const DEVCONF_FORWARDING: usize = 0;
+const DEVCONF_DISABLE_IPV6: usize = 26;
 const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
 const IFA_F_SECONDARY: u8 = 0x01;
 const IFA_F_DADFAILED: u8 = 0x08;
@@ -60,6 +63,8 @@ pub enum VipError {
     NotPermitted,
     #[error("no interface {0:?}: the service address is not set; check the name with ip link")]
     NoInterface(String),
+    #[error("IPv6 is disabled on the interface; check: sysctl --all --pattern disable_ipv6")]
+    Ipv6Disabled,
     #[error("{operation}: {errno}")]
     Kernel { operation: &'static str, errno: Errno },
 }
@@ -77,6 +82,8 @@ pub struct Link {
     index: u32,
     mac: Option<[u8; 6]>,
     is_up: bool,
+    has_ipv6: bool,
+    forwards_ipv6: bool,
 }
 
 impl Link {
@@ -84,6 +91,17 @@ impl Link {
     pub fn is_up(&self) -> bool {
         self.is_up
     }
+
+    /// Returns false for an IPv6 address if IPv6 is disabled on the interface.
+    pub fn supports_family_of(&self, address: IpAddr) -> bool {
+        address.is_ipv4() || self.has_ipv6
+    }
+}
+
+/// Reads one `net.ipv6.conf` setting from a link's attributes. `None` if the link has no IPv6.
+fn parse_ipv6_flag(link_attrs: &[u8], index: usize) -> Option<bool> {
+    let family = find_attr(find_attr(link_attrs, IFLA_AF_SPEC)?, libc::AF_INET6 as u16)?;
+    Some(find_attr(family, IFLA_INET6_CONF)?.chunks(4).nth(index)? != [0; 4])
 }
 
 /// An address that an interface has.
@@ -179,7 +197,14 @@ impl VipManager {
             let is_up = u32::from_ne_bytes([header[8], header[9], header[10], header[11]])
                 & IFF_RUNNING
                 != 0;
-            link = Some(Link { index, mac: mac.filter(|_| kind == ARPHRD_ETHER), is_up });
+            let ipv6_flag = |index| parse_ipv6_flag(&message.body[16..], index);
+            link = Some(Link {
+                index,
+                mac: mac.filter(|_| kind == ARPHRD_ETHER),
+                is_up,
+                has_ipv6: ipv6_flag(DEVCONF_DISABLE_IPV6) == Some(false),
+                forwards_ipv6: ipv6_flag(DEVCONF_FORWARDING) == Some(true),
+            });
         });
         match result {
             Ok(()) => link.ok_or_else(missing),
@@ -219,7 +244,10 @@ impl VipManager {
             prefix_len,
             Some(lifetime_secs),
         )
-        .map_err(errno_mapper("set the address"))
+        .map_err(|errno| match errno {
+            Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
+            errno => errno_mapper("set the address")(errno),
+        })
     }
 
     /// Removes the address, but no other one of its subnet. Succeeds if it is already absent.
@@ -325,7 +353,9 @@ impl VipManager {
                 send(&build_gratuitous_arp(mac, address, 1))?;
                 send(&build_gratuitous_arp(mac, address, 2))
             }
-            IpAddr::V6(address) => send(&build_neighbour_advertisement(mac, address)),
+            IpAddr::V6(address) => {
+                send(&build_neighbour_advertisement(mac, address, link.forwards_ipv6))
+            }
         }
     }
 }
@@ -385,7 +415,8 @@ fn build_gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 
 
 /// Builds an Ethernet frame with an unsolicited advertisement to all nodes (RFC 4861 section
 /// 7.2.6). Its Override flag makes neighbours replace their cached link-layer address with `mac`.
-fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
+/// Without the Router flag, they delete their routes through `address` (section 7.2.5).
+fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr, is_router: bool) -> [u8; 86] {
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     let mut frame = [0u8; 86];
     frame[..6].copy_from_slice(&[0x33, 0x33, 0, 0, 0, 1]);
@@ -396,7 +427,7 @@ fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
     frame[22..38].copy_from_slice(&address.octets());
     frame[38..54].copy_from_slice(&all_nodes.octets());
     frame[54] = 136;
-    frame[58] = 0x20; // the Override flag
+    frame[58] = u8::from(is_router) << 7 | 0x20; // the Router and Override flags
     frame[62..78].copy_from_slice(&address.octets());
     frame[78..80].copy_from_slice(&[2, 1]); // target link-layer address, 8 bytes
     frame[80..86].copy_from_slice(&mac);
@@ -453,9 +484,28 @@ mod tests {
     }
 
     #[test]
+    fn link_reports_its_ipv6_settings() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let (mut vip, address) = (VipManager::open().unwrap(), "2001:db8::7".parse().unwrap());
+        let link = vip.find_link("lo").unwrap();
+        assert!(link.supports_family_of(address) && !link.forwards_ipv6);
+        for setting in ["forwarding", "disable_ipv6"] {
+            std::fs::write(format!("/proc/sys/net/ipv6/conf/lo/{setting}"), "1").unwrap();
+        }
+        let link = vip.find_link("lo").unwrap();
+        assert!(!link.supports_family_of(address) && link.forwards_ipv6);
+        let result = vip.add_address(link, address, 128, Duration::from_secs(5));
+        assert!(matches!(result, Err(VipError::Ipv6Disabled)), "{result:?}");
+    }
+
+    #[test]
     fn neighbour_advertisement_has_valid_checksum() {
         let frame =
-            build_neighbour_advertisement([2, 0, 0, 0, 0, 9], "2001:db8::7".parse().unwrap());
+            build_neighbour_advertisement([2, 0, 0, 0, 0, 9], "2001:db8::7".parse().unwrap(), true);
+        assert_eq!(frame[58], 0xa0);
         assert_eq!(ipv6_upper_layer_checksum(&frame[22..54], &frame[54..86], 58), 0);
         assert_ne!(&frame[56..58], &[0, 0]);
     }

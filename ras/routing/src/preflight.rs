@@ -51,7 +51,11 @@ async fn preflight_bgp(configs: &[SpeakerConfig], prefix: IpNet, deadline: Insta
         let peer = config.peer_address();
         let findings = tierce_bgp::preflight(config, prefix, deadline.into_std()).await;
         let is_up = findings.iter().any(|finding| matches!(finding, Anomaly::SessionReady { .. }));
-        let (session, severity) = if is_up {
+        let lacks_family = findings
+            .contains(&Anomaly::FamilyNotNegotiated { is_ipv6: matches!(prefix, IpNet::V6(_)) });
+        let (session, severity) = if lacks_family {
+            (SessionState::FamilyNotNegotiated, PreflightGrade::Bad)
+        } else if is_up {
             (SessionState::Up(None), PreflightGrade::Weak)
         } else {
             (SessionState::Down(None), PreflightGrade::Bad)

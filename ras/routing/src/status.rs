@@ -37,6 +37,8 @@ pub enum SessionState {
     /// Holds the role (holder, standby or draining) in which the built-in BGP speaker has sent the
     /// prefix. `None` if it has not sent the prefix, or if the backend is a routing daemon.
     Up(Option<RouteRole>),
+    /// The BGP session is established, but not for the prefix's address family.
+    FamilyNotNegotiated,
     /// A neighbour of our OSPF speaker.
     Ospf {
         state: NeighbourState,
@@ -116,7 +118,9 @@ impl Peer {
             SessionState::Ospf { is_lsa_acknowledged: acknowledged, .. } => {
                 acknowledged && self.is_up()
             }
-            SessionState::Connecting | SessionState::Down(_) => false,
+            SessionState::Connecting
+            | SessionState::Down(_)
+            | SessionState::FamilyNotNegotiated => false,
         };
         delivered
             && self.advertised_metric.is_some()
@@ -127,6 +131,7 @@ impl Peer {
 impl fmt::Display for SessionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::FamilyNotNegotiated => f.write_str("the router lacks the address family"),
             Self::Connecting => f.write_str("connecting"),
             Self::Down(None) => f.write_str("down"),
             Self::Down(Some(reason)) => write!(f, "down: {reason}"),
@@ -149,7 +154,12 @@ impl RouteStatus {
                 .diagnostics
                 .extend(problems.map(|p| Diagnostic::for_peer(&peer, PreflightGrade::Weak, p)));
             let offer = speaker.advertised_routes.get(&prefix);
+            let lacks_family = speaker.negotiated_params.is_some_and(|peer| match prefix {
+                IpNet::V4(_) => !peer.supports_ipv4,
+                IpNet::V6(_) => !peer.supports_ipv6,
+            });
             let session = match (speaker.state, speaker.last_down_reason) {
+                _ if lacks_family => SessionState::FamilyNotNegotiated,
                 (SpeakerState::Established, _) => SessionState::Up(offer.map(|offer| offer.role)),
                 (_, None) => SessionState::Connecting,
                 (_, reason) => SessionState::Down(reason),

@@ -9,7 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, VipError, VipManager};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ResourceAgent;
 use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
@@ -19,10 +19,12 @@ use crate::metadata::{
 use crate::process::{
     CAP_NET_RAW, detach_from_parent_session, has_capability, spawn_background_action,
 };
-use crate::{files, lease};
+use crate::{cluster, files, lease};
 
 /// The lifetime of an address that stays until it is removed.
 const INFINITE_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
+/// A busy cluster manager must not make the monitor time out.
+const TICKET_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "vip",
@@ -232,6 +234,19 @@ impl ResourceAgent for VipAgent {
             let placements: Vec<_> = assignments.iter().map(InterfaceAddress::placement).collect();
             self.assign_addresses(&placements)?;
         }
+        // A neighbour that has missed the start's announcements may keep its entry for hours. A
+        // failure here is no reason to restart the service.
+        if call.monitor_interval.is_some()
+            && !call.expects_stopped
+            && let Some(ticket) = call.raw_param("ticket")
+            && let Ok(Ok(true)) =
+                timeout(TICKET_QUERY_TIMEOUT, cluster::is_ticket_granted(call, ticket)).await
+            && let Ok(mut vip) = VipManager::open()
+        {
+            for assignment in &assignments {
+                let _ = assignment.placement().announce(&mut vip);
+            }
+        }
         if call.check_level >= 10 {
             let has_link = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
             if let Some(down) = assignments.iter().find(|a| !a.flags.contains(has_link)) {
@@ -418,7 +433,7 @@ impl From<VipError> for ActionError {
     fn from(error: VipError) -> Self {
         let code = match error {
             VipError::NotPermitted => OcfCode::PermissionDenied,
-            VipError::NoInterface(_) => OcfCode::NotInstalled,
+            VipError::NoInterface(_) | VipError::Ipv6Disabled => OcfCode::NotInstalled,
             VipError::Kernel { .. } => OcfCode::GenericError,
         };
         Self::new(code, error.to_string())

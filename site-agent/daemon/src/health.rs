@@ -209,15 +209,16 @@ pub(crate) fn find_missing_prerequisites(
             let program = settings.agent_path(&resource.agent.parse::<AgentName>().ok()?)?;
             (!program.is_file()).then(|| format!("the agent {} is not installed", resource.agent))
         });
-        let mut interfaces =
-            ticket.addresses.iter().filter_map(|address| address.interface.as_ref());
-        let mut fault = |name: &String| match links.as_mut()?.find_link(name) {
+        let mut fault = |name: &String, ip: Option<_>| match links.as_mut()?.find_link(name) {
+            Ok(link) if ip.is_some_and(|ip| !link.supports_family_of(ip)) => {
+                Some(format!("IPv6 is disabled on the interface {name}"))
+            }
             Ok(link) if link.is_up() => None,
             Ok(_) => Some(format!("the interface {name} is down")),
             Err(_) => Some(format!("the interface {name} does not exist")),
         };
-        let link = interfaces.find_map(&mut fault);
-        let ospf_link = ticket.ospf.iter().find_map(|ospf| fault(&ospf.interface));
+        let link = ticket.addresses.iter().find_map(|a| fault(a.interface.as_ref()?, Some(a.ip)));
+        let ospf_link = ticket.ospf.iter().find_map(|ospf| fault(&ospf.interface, None));
         if agent.is_some() || link.is_some() || ospf_link.is_some() {
             by_ticket.insert(
                 ticket.name.clone(),

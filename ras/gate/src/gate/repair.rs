@@ -1,9 +1,10 @@
-//! Restores what another tool has removed from the gate's tables.
+//! Undoes what another tool has changed in the gate's tables.
 //!
 //! Processes share no lock for this, because a frozen one would block a stop. Three rules keep a
 //! repair from undoing a concurrent change:
 //!
-//! - A repair deletes no element. It guards and opens an address in one transaction.
+//! - A repair guards and opens an address in one transaction. It shuts one only if the intent is
+//!   `SHUT`, which a process clears before it opens the address.
 //! - A repair reads the ruleset's generation (the kernel's transaction counter) before it reads the
 //!   intents. The kernel refuses the repair's transaction if the generation has changed since.
 //! - A process that shuts an address writes the intent first, and then changes the generation.
@@ -17,7 +18,7 @@ use super::{
     Gate, GateError, TrafficScope, errno_mapper, table_error_from_errno, table_supports_address,
 };
 use crate::clock::Deadline;
-use crate::intent::{AddressIntent, IntentStore};
+use crate::intent::{AddressIntent, IntentStore, SHUT};
 use crate::limits::{MAX_ELEMENTS_PER_MESSAGE, MAX_REPAIR_ATTEMPTS, MIN_LEASE};
 use crate::ruleset::{
     TableFamily, build_generation_request, guarded_set_name, open_set_name,
@@ -80,6 +81,8 @@ struct TableDamage {
     lacks_rules: bool,
     /// Keyed by set name and expiry.
     missing_elements: BTreeMap<(&'static str, Option<Deadline>), Vec<IpAddr>>,
+    /// A restored copy of the ruleset opens what was open when it was saved.
+    reopened_addresses: Vec<IpAddr>,
     affected_addresses: BTreeSet<IpAddr>,
 }
 
@@ -148,6 +151,9 @@ impl Gate {
                 if !has_expired && !present.contains_key(&address) {
                     damage.missing_elements.entry((set, expiry)).or_default().push(address);
                     damage.affected_addresses.insert(address);
+                } else if expiry == Some(SHUT) && present.contains_key(&address) {
+                    damage.reopened_addresses.push(address);
+                    damage.affected_addresses.insert(address);
                 }
             }
         }
@@ -165,6 +171,13 @@ impl Gate {
             batch.require_generation(generation);
             if damage.lacks_rules {
                 batch.create_table(table, scope);
+            }
+            for v6 in [false, true] {
+                let reopened = damage.reopened_addresses.iter().filter(|a| a.is_ipv6() == v6);
+                for chunk in reopened.copied().collect::<Vec<_>>().chunks(MAX_ELEMENTS_PER_MESSAGE)
+                {
+                    batch.delete_elements_if_present(table, open_set_name(v6), chunk);
+                }
             }
             for ((set, expiry), addresses) in &damage.missing_elements {
                 let timeout = expiry.map(Deadline::remaining);
@@ -248,6 +261,7 @@ mod tests {
         let shut = "2001:db8::1".parse().unwrap();
         gate.guard_address(shut).unwrap();
         gate.set_shut_policy(shut, ShutPolicy::Reject).unwrap();
+        gate.shut(shut).unwrap();
         let ruleset = || {
             let text = run_nft("list ruleset");
             let lines = text.lines().filter_map(|line| line.split(" timeout ").next());
@@ -264,6 +278,7 @@ mod tests {
             "flush set inet tierce guarded6",
             "flush set inet tierce refused6",
             "flush set inet tierce open4",
+            "add element inet tierce open6 { 2001:db8::1 timeout 1m }",
         ] {
             repairer.repair().unwrap();
             assert!(intents.take_repaired_addresses().is_empty(), "before {damage}");
@@ -280,6 +295,18 @@ mod tests {
         run_nft("flush ruleset");
         gate.renew(OPEN_ADDRESS, Deadline::after(Duration::from_mins(1))).unwrap();
         assert_eq!(ruleset(), intact, "a renewal restores the other addresses too");
+    }
+
+    /// Only a transaction that succeeds advances the generation.
+    #[test]
+    fn shutting_a_shut_address_aborts_no_transaction() {
+        let Some((_directory, _, mut gate)) = gate_with_open_address() else { return };
+        gate.shut(OPEN_ADDRESS).unwrap();
+        let generation = gate.read_ruleset_generation().unwrap();
+        gate.shut(OPEN_ADDRESS).unwrap();
+        let commits = gate.read_ruleset_generation().unwrap() - generation;
+        assert_eq!(commits as usize, gate.active_tables().len());
+        assert_eq!(gate.list_guarded_addresses().unwrap()[0].time_until_shut, None);
     }
 
     #[test]

@@ -106,6 +106,7 @@ impl fmt::Display for Notification {
             (2, 2) => "bad peer AS",
             (2, 3) => "bad BGP identifier",
             (2, 6) => "unacceptable hold time",
+            (2, 7) if self.data.first() == Some(&65) => "no support for four-octet AS numbers",
             (2, 7) => "unsupported capability",
             (2, _) => "OPEN error",
             (3, _) => "UPDATE error",

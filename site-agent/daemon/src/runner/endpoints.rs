@@ -79,7 +79,8 @@ pub(crate) struct Endpoints {
     address_refresher: Option<AddressRefresher>,
     pub(super) address_repair: AddressRepairTarget,
     addresses_refreshed_at: HolderTime,
-    has_short_lease: bool,
+    /// Each flush waits for the one before it, so that many addresses need only one thread.
+    last_conntrack_flush: Option<tokio::task::JoinHandle<()>>,
     pub(super) route_announcers: RouteAnnouncers,
     /// The error of the last gate renewal. Status shows it for every gated ticket.
     gate_renewal_error: Option<String>,
@@ -94,7 +95,7 @@ impl Endpoints {
             address_refresher: None,
             address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
-            has_short_lease: tierce_config::needs_kernel_enforcement(&config.timing()),
+            last_conntrack_flush: None,
             route_announcers: RouteAnnouncers::default(),
             gate_renewal_error: None,
         }
@@ -295,12 +296,15 @@ impl Endpoints {
                     tracing::warn!(%ip, %reason, "cannot flush tracked connections");
                 }
             };
-            // A flush takes tens of milliseconds, so a few would end the other tickets' lease.
-            if self.has_short_lease && tierce_sys::priority::is_current_thread_preferred() {
-                tokio::task::spawn_blocking(flush);
-            } else {
-                flush();
-            }
+            // A flush takes tens of milliseconds, so many would end the other tickets' lease.
+            // If the guard's stop command exits first, the agent flushes when it returns.
+            let previous = self.last_conntrack_flush.take();
+            self.last_conntrack_flush = Some(tokio::spawn(async move {
+                if let Some(previous) = previous {
+                    let _ = previous.await;
+                }
+                let _ = tokio::task::spawn_blocking(flush).await;
+            }));
         }
         result.and(self.delete_address(address))
     }

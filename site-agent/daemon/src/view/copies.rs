@@ -284,7 +284,7 @@ impl AgentSnapshot {
             Some(report.warnings.get(&WarningKind::Promotion).cloned().zip(Some(copy)))
         });
         let (warning, copy) = warnings.collect::<Option<Vec<_>>>()?.pop()?;
-        let text = format!("{copy} could not promote its copy: {warning}");
+        let text = format!("{copy} is not ready for a promotion: {warning}");
         Some(ticket_finding(
             ticket,
             Severity::Degraded,
@@ -329,7 +329,9 @@ impl AgentSnapshot {
                     if configured.is_some_and(|data| data.when_alone == NoStandbyPolicy::Wait) {
                         remedy!("bring a standby back, or set when-alone = \"go-on\"")
                     } else if let Some(error) = &report.driver_error {
-                        let cause = report.warnings.get(&WarningKind::Promotion).unwrap_or(error);
+                        let warning = report.warnings.get(&WarningKind::Promotion);
+                        let cause =
+                            warning.map_or(error.to_string(), |text| format!("{text}; {error}"));
                         remedy!("the primary cannot go on alone; repair it at {copy_name}: {cause}")
                     } else {
                         remedy!("the primary goes on alone in a moment: {}", Tierce::StatusWatch)

@@ -33,6 +33,10 @@ pub(crate) const DUMP_PROBLEMS: &str = "select 'it has several GTID domains' pro
         table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
         join information_schema.tables using (table_schema, table_name)
         where data_type = 'float' and numeric_scale is null and engine = 'InnoDB'
+    union select concat('a dump fails at the invalid view ', table_schema, '.', table_name)
+        from information_schema.views where table_schema not in ('mysql', 'sys')
+        and (table_schema, table_name) not in
+            (select table_schema, table_name from information_schema.columns)
     limit 1";
 
 const ER_CON_COUNT_ERROR: u16 = 1040;

@@ -80,6 +80,10 @@ impl Mariadb {
         ensure!(status.source_count == 1, "it replicates from several sources");
         let name = quote(&source.name);
         session.run(&[DISABLE_SEMI_SYNC, &format!("stop slave {name} io_thread")]).await?;
+        if source.is_delayed {
+            // The applier starts again below, without its delay.
+            session.run(&[&format!("stop slave {name} sql_thread")]).await?;
+        }
         let status = self.read_status(session).await?;
         let position = status.position();
         let source = status.source.context("somebody has removed its source")?;
@@ -94,7 +98,7 @@ impl Mariadb {
                 && scan.last_complete_offset > position.offset
             {
                 let seek = format!(
-                    "change master {name} to master_use_gtid = no,
+                    "change master {name} to master_use_gtid = no, master_delay = 0,
                     relay_log_file = {}, relay_log_pos = {}",
                     quote(&first.file),
                     first.byte

@@ -100,6 +100,8 @@ pub(crate) struct ReplicationSource {
     pub is_applying: bool,
     pub is_streaming: bool,
     pub uses_gtid: bool,
+    /// `MASTER_DELAY` is set.
+    pub is_delayed: bool,
     pub received_offset: u64,
     /// The primary cannot send its log from this standby's position.
     pub is_rejected: bool,
@@ -121,6 +123,7 @@ impl ReplicationSource {
                 && columns.text("Slave_IO_Running") == "Yes"
                 && columns.text("Rpl_semi_sync_slave_status") == "ON",
             uses_gtid: columns.text("Using_Gtid") != "No",
+            is_delayed: !matches!(columns.text("SQL_Delay"), "" | "0"),
             received_offset: Gtid::parse(columns.text("Gtid_IO_Pos"))?.sequence,
             is_rejected,
             needs_purged_log: is_rejected && errors[1].contains("Could not find GTID state"),

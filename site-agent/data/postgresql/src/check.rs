@@ -112,7 +112,9 @@ impl Postgresql {
             let slots = Slot::query_all(&session).await?;
             let lost = slots.iter().filter(|slot| slot.is_logical && !slot.is_failover);
             problems.extend(lost.map(|slot| format!("the slot {} {CANNOT_FOLLOW}", slot.name)));
-            problems.extend(self.find_unlogged_table_problem(&session).await?);
+            if !self.params.may_discard_unlogged_tables {
+                problems.extend(find_unlogged_table_problem(&session).await?);
+            }
             let mut words = self.spec.addresses.values().flat_map(|address| address.split(' '));
             if words.any(|word| word == "user=tierce")
                 && session.query_bool(LACKS_REWIND_GRANTS).await?
@@ -124,18 +126,15 @@ impl Postgresql {
         }
         Ok(problems)
     }
+}
 
-    /// Each server starts as a standby, and recovery empties these tables.
-    async fn find_unlogged_table_problem(&self, session: &Session) -> Result<Option<String>> {
-        if self.params.may_discard_unlogged_tables {
-            return Ok(None);
-        }
-        let databases: String = session.value(DATABASES_WITH_UNLOGGED_TABLES).await?;
-        Ok((!databases.is_empty()).then(|| {
-            format!(
-                "each restart or move would empty the unlogged tables in: {databases}; run ALTER \
-                 TABLE .. SET LOGGED, or set the parameter unlogged-tables=discard"
-            )
-        }))
-    }
+/// Each server starts as a standby, and recovery empties these tables.
+pub(crate) async fn find_unlogged_table_problem(session: &Session) -> Result<Option<String>> {
+    let databases: String = session.value(DATABASES_WITH_UNLOGGED_TABLES).await?;
+    Ok((!databases.is_empty()).then(|| {
+        format!(
+            "each restart or move would empty the unlogged tables in: {databases}; run ALTER \
+             TABLE .. SET LOGGED, or set the parameter unlogged-tables=discard"
+        )
+    }))
 }

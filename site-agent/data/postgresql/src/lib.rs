@@ -58,6 +58,7 @@ pub struct Postgresql {
     /// What the last `reconcile` has found.
     warnings: RefCell<StoreWarnings>,
     login_check: RefCell<Option<readiness::LoginCheck>>,
+    unlogged_table_scan: std::rc::Rc<readiness::UnloggedTableScan>,
     archive_task: ArchiveTask,
     gap_filler: RefCell<timeline_gaps::GapFiller>,
     /// The greatest foreign timeline that was found in the archive, or 0.
@@ -105,6 +106,7 @@ impl Driver for Postgresql {
             status_reader: StatusReader::default(),
             warnings: RefCell::default(),
             login_check: RefCell::default(),
+            unlogged_table_scan: std::rc::Rc::default(),
             archive_task: ArchiveTask::default(),
             gap_filler: RefCell::default(),
             archived_timeline: Cell::default(),

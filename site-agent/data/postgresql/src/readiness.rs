@@ -2,16 +2,18 @@
 //!
 //! Open sessions outlive a change of a password or of `pg_hba.conf`, so only a new login shows one.
 
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::time::SystemTime;
+use std::rc::Rc;
+use std::time::{Duration, Instant, SystemTime};
 
 use tierce_driver_api::Result;
 use tierce_driver_api::tools::blocking;
 use tierce_ticket::data::{StandbyName, WarningKind};
 use tierce_ticket::ids::CopyName;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::check::{NEEDS_ALTER_SYSTEM, find_latent_problems};
+use crate::check::{NEEDS_ALTER_SYSTEM, find_latent_problems, find_unlogged_table_problem};
 use crate::observe::ServerStatus;
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
@@ -37,7 +39,40 @@ pub(crate) struct LoginCheck {
     peers: BTreeSet<CopyName>,
 }
 
+const SCAN_TIMEOUT: Duration = Duration::from_mins(1);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(20);
+/// The pause after a scan of many files is this many times as long as the scan.
+const SCAN_PAUSE_FACTOR: u32 = 100;
+
+/// The search for unlogged tables. It lists all files, so it has a task and a session of its own.
+#[derive(Debug, Default)]
+pub(crate) struct UnloggedTableScan {
+    /// Also set during the pause after a scan.
+    has_task: Cell<bool>,
+    problem: RefCell<Option<String>>,
+}
+
 impl Postgresql {
+    /// Returns the last scan's result, and starts the next scan if it is due.
+    fn poll_unlogged_table_scan(&self) -> Option<String> {
+        let scan = Rc::clone(&self.unlogged_table_scan);
+        let problem = scan.problem.borrow().clone();
+        if !self.params.may_discard_unlogged_tables && !scan.has_task.replace(true) {
+            let server = self.server.clone();
+            tokio::task::spawn_local(async move {
+                let started_at = Instant::now();
+                let query = async { find_unlogged_table_problem(&server.connect().await?).await };
+                if let Ok(Ok(problem)) = timeout(SCAN_TIMEOUT, query).await {
+                    scan.problem.replace(problem);
+                }
+                let pause = started_at.elapsed() * SCAN_PAUSE_FACTOR;
+                sleep(pause.clamp(MIN_SCAN_INTERVAL, Duration::from_mins(5))).await;
+                scan.has_task.set(false);
+            });
+        }
+        problem
+    }
+
     pub(crate) async fn report_readiness(
         &self,
         session: &Session,
@@ -62,7 +97,8 @@ impl Postgresql {
         let obstacle = Some(settings)
             .filter(|text| !text.is_empty())
             .or(local)
-            .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()));
+            .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()))
+            .or_else(|| self.poll_unlogged_table_scan());
 
         let directory = self.server.directory.clone();
         let layout = blocking(move || Ok(rejoin::layout_problems(&directory).pop())).await?;

@@ -212,6 +212,24 @@ fn assert_busy_primary_moves_without_restart(scenario: &ReplicationScenario) {
     assert_eq!(scenario.run_database_statement(PARIS, state), "1\t0\n");
 }
 
+#[test]
+#[ignore = "one more failover"]
+fn delayed_standby_takes_over_without_loss() {
+    let Some(mut scenario) = ReplicationScenario::start("mariadb", "max-loss = \"0\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    let delay = "set default_master_connection = 'paris';
+        stop slave; change master to master_delay = 3600; start slave";
+    scenario.run_database_statement(ROME, delay);
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    assert!(scenario.run_database_statement(ROME, "show all slaves status").contains("\t3600\t"));
+    scenario.cluster.power_off(PARIS);
+    scenario.wait_for_acked_writes(ROME);
+    assert_eq!(scenario.count_lost_writes(ROME), 0);
+}
+
 /// Commits do not wait during `RESET MASTER`, so the standby must not take over afterwards.
 #[test]
 #[ignore = "two seeds"]
@@ -224,10 +242,23 @@ fn primary_survives_log_reset() {
         let query = "select substring_index(@@gtid_binlog_pos, '-', -1) > 1e12";
         (scenario.run_database_statement(PARIS, query) == "1\n").then_some(())
     });
-    let (succeeded, output) = scenario.run_tierce(ROME, "tickets reseed db");
-    assert!(!succeeded && output.contains("make app.f.x a DOUBLE"), "{output}");
-    scenario.run_database_statement(PARIS, "alter table app.f modify x double");
-    scenario.run_tierce_checked(ROME, "tickets reseed db");
+    // The standby keeps connecting, and counts as streaming until the primary rejects it.
+    let reseed = || {
+        scenario.wait_until(ROME, "the standby is not streaming", || {
+            Some(scenario.run_tierce(ROME, "tickets reseed db"))
+                .filter(|(_, output)| !output.contains("is in use"))
+        })
+    };
+    for (problem, change) in [
+        ("make app.f.x a DOUBLE", "create view app.v as select x from app.f; drop table app.f"),
+        ("invalid view app.v", "drop view app.v"),
+    ] {
+        let (succeeded, output) = reseed();
+        assert!(!succeeded && output.contains(problem), "{output}");
+        scenario.run_database_statement(PARIS, change);
+    }
+    let (succeeded, output) = reseed();
+    assert!(succeeded, "{output}");
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
 }

@@ -292,7 +292,7 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
         scenario.wait_for_status_text(PARIS, text);
     }
     let plan = scenario.run_tierce(PARIS, "tickets move db --to rome --plan").1;
-    assert!(plan.contains("rome could not promote its copy"), "{plan}");
+    assert!(plan.contains("rome is not ready for a promotion"), "{plan}");
     scenario.run_shell(ROME, &format!("sed -i 1d $DATA/pg_hba.conf && {reload}")).unwrap();
     scenario.run_shell(PARIS, "sed -i '/= 64 MB/d' $DATA/postgresql.conf").unwrap();
     scenario

@@ -116,7 +116,9 @@ pub fn layout_problems(directory: &Path) -> Vec<String> {
             Some(format!("a rewind or a seed cannot read {}; move it elsewhere", entry.display()))
         })
     });
-    problems.collect()
+    let is_link = directory.join("postgresql.auto.conf").is_symlink();
+    let link = is_link.then(|| "a rewind fails while postgresql.auto.conf is a link".to_owned());
+    problems.chain(link).collect()
 }
 
 pub(super) fn is_access_denied(path: &Path, mode: AccessFlags) -> bool {

@@ -10,6 +10,8 @@ pub enum Error {
          write ocf:PROVIDER:TYPE, lsb:SCRIPT, systemd:UNIT or service:NAME"
     )]
     InvalidAgentName { found: String },
+    #[error("the unit {template} is a template; name an instance after the @")]
+    MissingUnitInstance { template: String },
     /// The name is unsafe in a path or an environment variable.
     #[error("{kind} {found:?} is not usable; the resource is not managed; {hint}")]
     InvalidName {

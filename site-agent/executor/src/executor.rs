@@ -159,6 +159,16 @@ impl Executor {
         task.await.unwrap_or_else(|e| Outcome::with_reason(Status::Error, format!("not run: {e}")))
     }
 
+    /// Returns `true` as soon as the resource's unit has crashed, so that its monitor can run
+    /// early. Returns `false` if only a monitor can tell, as for a script.
+    ///
+    /// Call it only after a whole monitor interval has passed since the start. That interval then
+    /// paces the restarts of a service that crashes at once.
+    pub async fn wait_for_crash(&self, spec: &ResourceSpec) -> bool {
+        let Some(unit) = self.settings().agent_unit_name(&spec.agent) else { return false };
+        Box::pin(self.0.systemd.wait_for_crash(&unit)).await.is_some()
+    }
+
     /// Returns `true` if the resource has run since boot and has not been observed stopped.
     pub fn may_be_running(&self, resource: &str) -> bool {
         ActionRecorder::load(&self.0.settings, resource).was_active

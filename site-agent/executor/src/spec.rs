@@ -50,6 +50,9 @@ impl FromStr for AgentName {
             _ => return Err(invalid()),
         };
         validate_file_name("agent", agent_type)?;
+        if class == AgentClass::Systemd && crate::full_unit_name(agent_type).contains("@.") {
+            return Err(Error::MissingUnitInstance { template: agent_type.to_owned() });
+        }
         Ok(Self { class, agent_type: agent_type.to_owned() })
     }
 }

@@ -89,7 +89,10 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         "unit-lifecycle",
         "tests units during upgrades, slow jobs and shutdowns",
         |cx| {
-            parts::run_machine_tests(cx, &["pages", "unit-lifecycle", "unit-nodes", "unit-standby"])
+            parts::run_machine_tests(
+                cx,
+                &["pages", "unit-lifecycle", "unit-nodes", "unit-standby", "agent-timing"],
+            )
         },
     )
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),

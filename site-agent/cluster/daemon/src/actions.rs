@@ -256,18 +256,26 @@ fn restart_digest_attributes(
 pub(crate) async fn repeat_until_result_changes(
     action_executor: ActionExecutor,
     operation: Arc<Operation>,
-    mut last_rc: i32,
-    mut first_delay: Option<Duration>,
+    last_rc: i32,
+    first_delay: Option<Duration>,
 ) -> OperationResult {
     let interval =
         Duration::from_millis(operation.record.interval_ms).max(MIN_RECURRING_OPERATION_INTERVAL);
+    let spec = ResourceSpec::new(&operation.record.rsc, &qualified_resource_agent_name(&operation));
+    sleep(first_delay.unwrap_or(interval)).await;
     loop {
-        sleep(first_delay.take().unwrap_or(interval)).await;
         let result = run_operation(&action_executor, &operation).await;
         if result.rc != last_rc || result.execution_status.is_some() {
             return result;
         }
-        last_rc = result.rc;
+        let crash = async {
+            let Ok(spec) = &spec else { return false };
+            action_executor.executor.wait_for_crash(spec).await
+        };
+        tokio::select! {
+            () = sleep(interval) => {}
+            true = crash => {}
+        }
     }
 }
 

@@ -105,7 +105,10 @@ fn installed_agent_names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> B
     let plug_ins = list_dir(&AgentDirs::default().heartbeat_plugins)
         .map(|(name, _)| format!("external/{name}"));
     let devices = devices.chain(plug_ins).map(|name| format!("stonith:{name}"));
-    ocf.chain(scripts).chain(services).chain(devices).chain(used_units.cloned()).collect()
+    // A template without an instance cannot run.
+    let units = services.chain(used_units.cloned());
+    let units = units.filter(|name| !tierce_executor::full_unit_name(name).contains("@."));
+    ocf.chain(scripts).chain(units).chain(devices).collect()
 }
 
 /// Returns `None` if the agent times out or prints no valid metadata.

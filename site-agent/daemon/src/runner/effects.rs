@@ -295,12 +295,35 @@ impl RunnerTask {
             self.tickets[index]
                 .state_machine
                 .derive_stop_timeout_from_unit(resource_index, timeout);
+            if action_result == ResourceActionResult::Ok {
+                self.watch_for_crash_after_monitor(index, resource_index);
+            }
         }
         self.step_state_machine(
             now,
             index,
             Input::ActionFinished { resource_index, operation_id, result: action_result },
         );
+    }
+
+    /// The resource's next action ends the watch, because it replaces the sender.
+    fn watch_for_crash_after_monitor(&mut self, ticket_index: usize, resource_index: usize) {
+        let ticket = &mut self.tickets[ticket_index];
+        if let ServiceComponent::Resource(spec) = &ticket.settings.components[resource_index]
+            && ticket.state_machine.resources()[resource_index].current_action()
+                == Some(Action::Monitor)
+        {
+            let (executor, spec) = (self.executor.clone(), spec.clone());
+            let (cancel_tx, cancel_rx) = oneshot::channel();
+            ticket.action_cancel_senders[resource_index] = Some(cancel_tx);
+            self.tasks.spawn(async move {
+                let has_crashed = tokio::select! {
+                    _ = cancel_rx => false,
+                    has_crashed = executor.wait_for_crash(&spec) => has_crashed,
+                };
+                TaskResult::CrashWatchEnded { ticket_index, resource_index, has_crashed }
+            });
+        }
     }
 
     fn build_guard_stop_command(&self, name: &str) -> Vec<String> {

@@ -97,6 +97,11 @@ pub(super) enum TaskResult {
         operation_id: u64,
         outcome: ResourceActionResult,
     },
+    CrashWatchEnded {
+        ticket_index: usize,
+        resource_index: usize,
+        has_crashed: bool,
+    },
     HandlerFinished {
         ticket_index: usize,
         check_index: usize,
@@ -556,6 +561,12 @@ impl RunnerTask {
                 self.handle_action_result(now, ticket_index, part_index, operation_id, verdict);
                 if self.refresh_containment(ticket_index) {
                     self.update_reported_readiness();
+                }
+            }
+            TaskResult::CrashWatchEnded { ticket_index, resource_index, has_crashed } => {
+                if has_crashed {
+                    let input = Input::CrashSuspected { resource_index };
+                    self.step_state_machine(now, ticket_index, input);
                 }
             }
             TaskResult::HandlerFinished { ticket_index, check_index, result: response } => {

@@ -125,6 +125,10 @@ pub enum Input {
     GuardLost,
     /// The guard or an operator has acted on the resources, so their known state is stale.
     ExternalChange,
+    /// Runs the resource's monitor ahead of its interval.
+    CrashSuspected {
+        resource_index: usize,
+    },
     Tick,
 }
 
@@ -442,6 +446,11 @@ impl TicketStateMachine {
                 }
             }
             Input::GuardLost => self.guard_state = GuardState::Disarmed,
+            Input::CrashSuspected { resource_index } => {
+                if let Some(resource) = self.resources.get_mut(resource_index) {
+                    resource.is_crash_suspected = true;
+                }
+            }
             Input::ExternalChange => {
                 self.guard_state = GuardState::Disarmed;
                 for resource in &mut self.resources {
@@ -720,6 +729,7 @@ impl TicketStateMachine {
         if self.resources[index].in_flight.is_some() {
             return;
         }
+        self.resources[index].is_crash_suspected = false;
         if action == Action::Start {
             assert_eq!(self.goal, RunGoal::Up, "no-start-without-order (R13)");
             assert!(

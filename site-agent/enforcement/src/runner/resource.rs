@@ -129,6 +129,8 @@ pub struct TrackedResource {
     pub consecutive_failure_count: u32,
     pub(crate) last_failed_at: Option<HolderTime>,
     pub(crate) observed_at: HolderTime,
+    /// Makes the monitor due. Cleared when the next action begins.
+    pub(crate) is_crash_suspected: bool,
     /// The resource must be stopped before anything else is started.
     pub(crate) needs_restart: bool,
     /// While this is set, the resource's stop is being retried, and the stops of other resources do
@@ -188,7 +190,8 @@ impl TrackedResource {
         let idle = self.state == ResourceRunState::Running
             && self.in_flight.is_none()
             && !self.needs_restart;
-        idle.then(|| self.observed_at + interval)
+        let delay = if self.is_crash_suspected { Duration::ZERO } else { interval };
+        idle.then(|| self.observed_at + delay)
     }
 
     /// A standby keeps probing, because an operator may have started or broken the resource.

@@ -499,6 +499,18 @@ fn stop_cancels_monitor_in_flight() {
 }
 
 #[test]
+fn suspected_crash_runs_one_monitor_at_once() {
+    let mut plan = plan_with_resources(&["a"]);
+    plan.resources[0].monitor_interval = Some(Duration::from_secs(10));
+    let mut node = FakeNode::new_stopped(plan);
+    node.request_run(7);
+    node.effect_log.clear();
+    node.send_input(Input::CrashSuspected { resource_index: 0 });
+    node.send_input(Input::Tick);
+    assert_eq!(node.take_effect_log(), "monitor a");
+}
+
+#[test]
 fn external_stop_causes_probe_and_restart() {
     let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
     node.request_run(7);

@@ -92,6 +92,20 @@ impl ManagerProxy {
         }
     }
 
+    /// Waits for the end of the unit's main process. Returns `None` if there is none to wait for,
+    /// or if the unit has not failed, as when a package script stops or restarts it.
+    pub(super) async fn wait_for_crash(&self, name: &str) -> Option<()> {
+        let pid = self.load_unit(name).await.ok()?.main_pid()?;
+        tierce_sys::process::open_pidfd(pid).ok()?.readable().await.ok()?.retain_ready();
+        loop {
+            let unit = self.load_unit(name).await.ok().filter(|unit| !unit.has_job())?;
+            if unit.main_pid() != Some(pid) && unit.active_state() != "deactivating" {
+                return (unit.active_state() == "failed").then_some(());
+            }
+            sleep(UNIT_POLL_INTERVAL).await;
+        }
+    }
+
     pub(super) async fn list_processes(&self, unit: &str) -> zbus::Result<Vec<ProcessInfo>> {
         // An unknown unit has no processes, because systemd unloads a unit only after its last
         // process has ended.
@@ -308,6 +322,7 @@ pub(super) fn dbus_error_to_outcome(unit: &str, error: &zbus::Error) -> Outcome 
             | zbus::fdo::Error::InteractiveAuthorizationRequired(_)));
     let status = match name.rsplit('.').next().unwrap_or_default() {
         "NoSuchUnit" | "UnitMasked" | "LoadFailed" => Status::NotInstalled,
+        "InvalidArgs" if error.to_string().contains("Unit name") => Status::NotInstalled,
         _ if denied => Status::InsufficientPermissions,
         _ => Status::Error,
     };

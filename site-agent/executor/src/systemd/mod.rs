@@ -260,6 +260,10 @@ impl SystemdClient {
         outcome
     }
 
+    pub(crate) async fn wait_for_crash(&self, unit: &str) -> Option<()> {
+        self.connect().await.ok()?.wait_for_crash(unit).await
+    }
+
     async fn prepare_drop_ins_and_permit(
         &self,
         request: UnitActionRequest<'_>,

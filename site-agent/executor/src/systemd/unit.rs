@@ -218,6 +218,11 @@ impl Unit {
             && while_active.contains(&self.exec.exec_main_exit_timestamp_monotonic)
     }
 
+    pub(super) fn main_pid(&self) -> Option<nix::unistd::Pid> {
+        let pid = self.exec.main_pid.cast_signed();
+        (pid > 0).then(|| nix::unistd::Pid::from_raw(pid))
+    }
+
     pub(super) fn has_job(&self) -> bool {
         self.properties.job.0 != 0
     }

@@ -16,6 +16,7 @@ use tierce_cib::views::ticket_deps::{
 };
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_scheduler::history::LEFT_RUNNING_ATTR;
 
 use crate::devices;
 use crate::view::FencingView;
@@ -140,6 +141,7 @@ pub fn collect_findings(
     collector.add_offline_or_agentless_node_findings();
     collector.add_fencing_findings();
     collector.add_resource_failure_findings();
+    collector.add_failed_orphan_stop_findings();
     collector.add_degraded_resource_findings();
     collector.add_maintenance_mode_findings();
     collector.add_crash_dump_fault_findings();
@@ -256,6 +258,24 @@ fn config_section_descendants<'a>(
 ) -> impl Iterator<Item = Element<'a>> + use<'a> {
     let section = doc.root().child("configuration").and_then(|c| c.child(name));
     section.into_iter().flat_map(Element::descendants)
+}
+
+struct LatestOperation<'a> {
+    node: &'a str,
+    resource: &'a str,
+    op: Element<'a>,
+}
+
+/// Yields the last history entry of each resource on each online node.
+fn latest_operations(doc: &Document) -> impl Iterator<Item = LatestOperation<'_>> {
+    let nodes = configured_cluster_node_names(doc).into_iter();
+    nodes.filter(move |node| is_node_online(doc, node)).flat_map(move |node| {
+        let elements = find_node_state(doc, node).into_iter().flat_map(Element::descendants);
+        elements.filter(|e| e.name() == "lrm_resource").filter_map(move |history| {
+            let op = history.children().max_by_key(|op| op.attr("call-id")?.parse::<i64>().ok())?;
+            Some(LatestOperation { node, resource: history.id()?, op })
+        })
+    })
 }
 
 fn last_failure_reason<'a>(doc: &'a Document, node: &str, resource: &str) -> Option<&'a str> {
@@ -397,8 +417,8 @@ impl FindingCollector<'_> {
         }
     }
 
-    /// Reports resources that have failed on several nodes, or have reached `migration-threshold`
-    /// on one.
+    /// Reports resources that have reached `migration-threshold` on a node. Other failures need no
+    /// cleanup.
     fn add_resource_failure_findings(&mut self) {
         let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
         for PrefixedNodeAttribute { node, name_suffix: name, value: count } in
@@ -423,7 +443,7 @@ impl FindingCollector<'_> {
                 .chain(config_section_descendants(self.cib, "rsc_defaults"));
             let limit = pairs.find(|pair| pair.attr("name") == Some("migration-threshold"));
             let limit = limit.and_then(|pair| parse_score(pair.attr("value")?)).filter(|n| *n > 0);
-            if nodes.len() > 1 || nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
+            if nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
                 let nodes: Vec<_> = nodes.keys().copied().collect();
                 let reason = nodes.iter().find_map(|node| last_failure_reason(self.cib, node, id));
                 let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
@@ -436,19 +456,34 @@ impl FindingCollector<'_> {
         }
     }
 
+    /// Reports deleted resources that may still run.
+    fn add_failed_orphan_stop_findings(&mut self) {
+        for LatestOperation { node, resource, op } in latest_operations(self.cib) {
+            let id = resource.split(':').next().unwrap_or(resource);
+            if op.attr("operation") == Some("stop")
+                && op.attr("op-status") != Some("-1")
+                && !matches!(op.attr("rc-code"), Some("0" | "7"))
+                && !config_section_descendants(self.cib, "resources").any(|e| e.id() == Some(id))
+            {
+                self.add_finding(
+                    format!("{id} does not stop on {node}"),
+                    remedy!("stop it by hand, then: {}", Tierce::ClusterCleanup(&id)),
+                    remedy!("stop it by hand, then: crm_resource --cleanup"),
+                );
+            }
+        }
+    }
+
     /// Reports resources whose latest result on some node is OCF code 190 or 191 (degraded).
     fn add_degraded_resource_findings(&mut self) {
         let mut degraded: BTreeMap<&str, (Vec<&str>, Option<&str>)> = BTreeMap::new();
-        for node in self.node_names.iter().filter(|node| is_node_online(self.cib, node)) {
-            let histories =
-                find_node_state(self.cib, node).into_iter().flat_map(Element::descendants);
-            for history in histories.filter(|e| e.name() == "lrm_resource") {
-                let call = |op: &Element<'_>| op.attr("call-id")?.parse::<i64>().ok();
-                if let (Some(id), Some(op)) = (history.id(), history.children().max_by_key(call))
-                    && matches!(op.attr("rc-code"), Some("190" | "191"))
-                {
-                    degraded.entry(id).or_insert((Vec::new(), op.attr("exit-reason"))).0.push(node);
-                }
+        for LatestOperation { node, resource, op } in latest_operations(self.cib) {
+            if matches!(op.attr("rc-code"), Some("190" | "191")) {
+                degraded
+                    .entry(resource)
+                    .or_insert((Vec::new(), op.attr("exit-reason")))
+                    .0
+                    .push(node);
             }
         }
         for (id, (nodes, reason)) in degraded {
@@ -484,6 +519,14 @@ impl FindingCollector<'_> {
                     ),
                     remedy!("if you see that it is off: stonith_admin --confirm {node}"),
                 );
+            } else if let Some(ids) = transient_attributes(self.cib, node).get(LEFT_RUNNING_ATTR) {
+                self.findings.push(Finding::site_fault(
+                    format!("node {node} has left without stopping {ids}, so no node takes over"),
+                    remedy!(
+                        "on {node}: systemctl start tierce-agent; or, if it is off: {}",
+                        Tierce::NodesConfirmOff(&node)
+                    ),
+                ));
             } else {
                 // The machine may be up without `tierce-agent` running, so each remedy also
                 // suggests starting that unit.
@@ -588,6 +631,10 @@ mod tests {
             |name: &str, value: &str| format!("<nvpair id='x' name='{name}' value='{value}'/>");
         let recovered = HEALTHY_CIB.replace("<!--a-->", &pair("fail-count-web#monitor_1000", "1"));
         assert_eq!(findings_for(recovered.clone(), ClusterManager::Tierce), []);
+        let failure = pair("fail-count-web#monitor_1000", "1");
+        let state = format!("in_ccm='true'><transient_attributes>{failure}</transient_attributes>");
+        let recovered_twice = recovered.replace("in_ccm='true'/>", &(state + "</node_state>"));
+        assert_eq!(findings_for(recovered_twice, ClusterManager::Tierce), []);
         let strict =
             format!("<rsc_defaults>{}</rsc_defaults><nodes>", pair("migration-threshold", "1"));
         assert_eq!(
@@ -632,6 +679,12 @@ mod tests {
                     + "<lrm_rsc_op id='web_last_failure_0' exit-reason='no disk'/>"),
                 "failed on n1: no disk",
                 "cleanup web",
+            ),
+            (
+                "<!--a-->",
+                "<lrm_resource id='old'><lrm_rsc_op operation='stop' rc-code='1'/></lrm_resource>",
+                "old does not stop on n1",
+                "cleanup old",
             ),
             ("<!--n-->", &maintenance, "n1 is in maintenance", "off --node n1"),
         ] {

@@ -179,6 +179,10 @@ struct StatusElementCache {
     last_call_ids: HashMap<String, i64>,
 }
 
+/// A transient attribute of a node that has left: the resources that it has not stopped, separated
+/// by spaces. They stay unmanaged until the node returns or is confirmed off.
+pub const LEFT_RUNNING_ATTR: &str = "tierce-left-running";
+
 /// Applies the changes in order, creating `<status>` if it is missing.
 pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
     let status = if let Some(s) = doc.root().child("status") {

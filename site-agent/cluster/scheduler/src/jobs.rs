@@ -185,7 +185,8 @@ impl Transition<'_> {
     }
 
     fn fail_count_increment(&self, action: &Action<'_>) -> Option<i32> {
-        let ignored = action.meta.iter().any(|(k, v)| k == "on_fail" && v == "ignore");
+        let ignored =
+            action.meta.iter().any(|(k, v)| (k == "on-fail" || k == "on_fail") && v == "ignore");
         match action.task {
             _ if ignored => None,
             Task::Notify => None,

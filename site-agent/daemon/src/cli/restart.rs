@@ -135,8 +135,9 @@ fn warn_about_unmanaged_resources(config: &Config) {
                 eprintln!(
                     "warning: {name} has resources in maintenance or unmanaged. Those on this node \
                      stop when its lease ends,\nand stay down until the cluster manages them \
-                     again. If only this node is in maintenance, they move.\n`tierce-agent \
-                     restart` would have kept them running."
+                     again. If only this node is in maintenance, they move.\nIf they depend on a \
+                     managed resource, this stop waits for the end of the maintenance.\n\
+                     `tierce-agent restart` would have kept them running."
                 );
             }
         }

@@ -192,6 +192,13 @@ impl PendingFencing {
     }
 }
 
+/// A fencing whose target has rejoined. Its result proves nothing, but it may still cut the power.
+#[derive(Debug)]
+struct StaleFencing {
+    target_node: String,
+    expires_at: Duration,
+}
+
 /// A dispatched command whose result has not arrived.
 #[derive(Debug)]
 struct PendingCall {
@@ -253,6 +260,7 @@ pub struct Controller {
     phase: TransitionPhase,
     limits: Limits,
     pending_calls: BTreeMap<CallId, PendingCall>,
+    stale_fencings: BTreeMap<CallId, StaleFencing>,
     last_call_id: u64,
     /// `Some` if the current plan is outdated. Only the first reason is kept.
     replan_reason: Option<String>,
@@ -286,6 +294,7 @@ impl Controller {
             phase: TransitionPhase::Idle,
             limits: Limits::default(),
             pending_calls: BTreeMap::new(),
+            stale_fencings: BTreeMap::new(),
             last_call_id,
             replan_reason: Some("controller started".to_owned()),
             ticket_releases: None,
@@ -314,7 +323,14 @@ impl Controller {
                 self.invalidate_all_plans(format!("{ticket} is lost"));
             }
             Input::Planned(plan) => self.start_plan(now, plan),
-            Input::CallFinished { call, succeeded } => self.handle_call_finished(call, succeeded),
+            Input::CallFinished { call, succeeded } => {
+                if let Some(fencing) = self.stale_fencings.get_mut(&call) {
+                    // The ring needs this long to notice that the node has just lost its power.
+                    fencing.expires_at =
+                        now + Duration::from_millis(self.limits.max_ring_stall_ms.into());
+                }
+                self.handle_call_finished(call, succeeded);
+            }
             Input::NodeLost { node } => self.handle_node_lost(&node),
             Input::NodeRejoined { node } => self.handle_node_rejoined(&node),
             Input::Tick => {}
@@ -336,7 +352,13 @@ impl Controller {
                 .filter(|_| self.replan_reason.is_some())
                 .unwrap_or(call.response_deadline)
         };
-        self.pending_calls.values().map(next).chain(self.replan_at).min()
+        let expiries = self.stale_fencings.values().map(|fencing| fencing.expires_at);
+        self.pending_calls.values().map(next).chain(expiries).chain(self.replan_at).min()
+    }
+
+    /// The nodes that have rejoined during their fencing. A plan must treat them as in standby.
+    pub fn nodes_with_stale_fencing(&self) -> impl Iterator<Item = &str> {
+        self.stale_fencings.values().map(|fencing| fencing.target_node.as_str())
     }
 
     /// True if no call is pending and no plan is running or needed.
@@ -344,6 +366,7 @@ impl Controller {
         matches!(self.phase, TransitionPhase::Idle)
             && self.replan_reason.is_none()
             && self.pending_calls.is_empty()
+            && self.stale_fencings.is_empty()
     }
 
     fn invalidate_transition_plan(&mut self, reason: String) {
@@ -441,7 +464,10 @@ impl Controller {
 
     fn handle_node_rejoined(&mut self, node: &str) {
         if self.pending_calls.values().any(|call| call.powers_off(node)) {
-            self.pending_calls.retain(|_, call| !call.powers_off(node));
+            for (id, call) in self.pending_calls.extract_if(.., |_, call| call.powers_off(node)) {
+                let (target_node, expires_at) = (node.to_owned(), call.response_deadline);
+                self.stale_fencings.insert(id, StaleFencing { target_node, expires_at });
+            }
             self.invalidate_all_plans(format!("{node} has joined again during its fencing"));
         }
     }
@@ -470,6 +496,9 @@ impl Controller {
             self.pending_effects
                 .push_back(Effect::Notify(ControllerEvent::CallTimedOut { description }));
             self.handle_call_finished(id, false);
+        }
+        if self.stale_fencings.extract_if(.., |_, fencing| fencing.expires_at <= now).count() > 0 {
+            self.invalidate_transition_plan("the fencing of a rejoined node has ended".to_owned());
         }
         if self.replan_at.is_some_and(|deadline| deadline <= now) {
             self.replan_at = None;

@@ -2,16 +2,33 @@
 
 use tierce_controller::{self as controller, CallId};
 use tierce_ring::{Delivery, Guarantee};
-use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::history::{LEFT_RUNNING_ATTR, NodePresence, StatusChange};
 
 use super::Node;
 use crate::io::{ChangeError, ClockReading, Effect};
 use crate::journal::JournalWrite;
 use crate::limits::{LEASE_WAIT_TIMEOUT, MESSAGES_PER_CIB_DIGEST_CHECK};
 use crate::message::{Message, NodeCommand, ReplicaStamp};
+use crate::node_list::cluster_node_states;
 use crate::replica::{DeliveredMessage, RingQuorumState};
 
 impl Node {
+    /// Erases the node's status, except for the resources that it leaves running.
+    fn apply_departure(&mut self, node: String, ring: RingQuorumState) {
+        let left_running = cluster_node_states(self.replica.cib())
+            .filter(|(name, _)| *name == node)
+            .flat_map(|(_, state)| state.descendants())
+            .find(|pair| pair.attr("name") == Some(LEFT_RUNNING_ATTR))
+            .map(|pair| StatusChange::TransientAttribute {
+                node: node.clone(),
+                name: LEFT_RUNNING_ATTR.to_owned(),
+                value: pair.attr("value").map(str::to_owned),
+            });
+        let mut changes = vec![StatusChange::NodePresence { node, presence: NodePresence::Left }];
+        changes.extend(left_running);
+        self.replica.apply_status_changes(&changes, ring);
+    }
+
     pub(super) fn handle_delivery(&mut self, clock: ClockReading, delivery: &Delivery) {
         if let Some(tag) = delivery.local_tag {
             self.undelivered_messages.remove(&tag);
@@ -246,9 +263,7 @@ impl Node {
             }
             Message::Leaving { node } => {
                 self.is_departure_delivered |= node == self.name;
-                let presence = tierce_scheduler::history::NodePresence::Left;
-                self.replica
-                    .apply_status_changes(&[StatusChange::NodePresence { node, presence }], ring);
+                self.apply_departure(node, ring);
             }
         }
         if self.controller.is_some() && self.messages_since_digest >= MESSAGES_PER_CIB_DIGEST_CHECK

@@ -123,6 +123,34 @@ fn replace_fence_loss_policy_with_stop(mut doc: Document) -> Option<Document> {
     (!constraints.is_empty()).then_some(doc)
 }
 
+/// Lets a failed stop block its resource, as it does in a cluster without fencing.
+fn block_failed_stops(doc: Document) -> Option<Document> {
+    let mut doc = replace_fence_loss_policy_with_stop(doc.clone()).unwrap_or(doc);
+    let is_fencing_stop =
+        |op: &Element<'_>| op.attr("name") == Some("stop") && op.attr("on-fail") == Some("fence");
+    let stops = doc.root().descendants().filter(is_fencing_stop).map(Element::node_id);
+    for stop in stops.collect::<Vec<_>>() {
+        doc.set_attr(stop, "on-fail", "block");
+    }
+    let configuration = doc.root().child("configuration")?;
+    let (defaults, configuration) =
+        (configuration.child("op_defaults").map(Element::node_id), configuration.node_id());
+    let defaults = defaults.unwrap_or_else(|| doc.append_element(configuration, "op_defaults"));
+    let mut append = |parent, name: &str, attributes: &[(&str, &str)]| {
+        let element = doc.append_element(parent, name);
+        doc.set_attr(element, "id", &format!("tierce-blocked-stops-{name}"));
+        for (name, value) in attributes {
+            doc.set_attr(element, name, value);
+        }
+        element
+    };
+    let set = append(defaults, "meta_attributes", &[]);
+    let rule = append(set, "rule", &[]);
+    append(rule, "op_expression", &[("name", "stop")]);
+    append(set, "nvpair", &[("name", "on-fail"), ("value", "block")]);
+    Some(doc)
+}
+
 fn is_fencing_requested(state: Element<'_>) -> bool {
     let mut pairs = state.descendants().filter(|e| e.attr("name") == Some(TERMINATE_ATTRIBUTE));
     pairs.any(|pair| is_true(pair.attr("value")))
@@ -189,6 +217,14 @@ impl Node {
             // must still end. So use the plan that stops them instead.
             (planned, reasons) = fallback;
             withheld = self.fencings_to_withhold(clock, &reasons);
+        }
+        if withheld.iter().any(costs_quorum)
+            && let Some(doc) = block_failed_stops(self.cib_for_planning())
+            && let Ok(fallback) = run_scheduler(doc, clock.wall, lost_tickets)
+        {
+            // Nothing runs on a node that awaits its fencing, so one resource that stops nowhere
+            // would end the recovery of all others. The withheld fencings stay visible.
+            (planned, reasons) = fallback;
         }
         planned.limits.max_ring_stall_ms =
             self.ring_timing.max_reformation_time().as_millis() as u32;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tierce_cib::xml::{Document, Element};
+use tierce_controller::Controller;
 use tierce_ring::{Guarantee, Quorum, QuorumReason};
-use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::history::{StatusChange, apply_status_changes};
 
 use super::Node;
 use crate::io::ClockReading;
@@ -55,6 +56,14 @@ impl Node {
         let mut doc = self.replica.clone_cib();
         if self.tie.is_pending {
             freeze_without_quorum(&mut doc);
+        }
+        for node in self.controller.iter().flat_map(Controller::nodes_with_stale_fencing) {
+            let standby = StatusChange::TransientAttribute {
+                node: node.to_owned(),
+                name: "standby".to_owned(),
+                value: Some("true".to_owned()),
+            };
+            apply_status_changes(&mut doc, &[standby]);
         }
         doc
     }

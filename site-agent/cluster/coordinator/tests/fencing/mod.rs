@@ -260,3 +260,44 @@ fn node_that_rejoins_before_fence_confirmation_stays_online() {
         assert_eq!(members, 3, "a proof after {ms} ms: {:#?}", site.log);
     }
 }
+
+#[test]
+fn node_that_rejoins_during_its_fencing_runs_nothing_until_that_has_ended() {
+    for can_fence in [true, false] {
+        let mut site = SimSite::new(3, 6);
+        site.run_until_settled(20_000);
+        let target = (site.coordinator().unwrap() + 1) % 3;
+        let hosts = |site: &SimSite| -> Vec<_> {
+            (1..=6).map(|n| site.resource_host(&format!("r{n}")).unwrap()).collect()
+        };
+        site.extra_fencing_delay_ms = 20_000;
+        site.unfenceable_machines.extend((!can_fence).then_some(target));
+        site.set_partitioned(&[target], true);
+        site.run_for(5_000);
+        site.set_partitioned(&[target], false);
+        site.run_for(10_000);
+        assert!(!hosts(&site).contains(&target), "{:#?}", site.log);
+
+        site.extra_fencing_delay_ms = 0;
+        site.run_for(30_000);
+        assert!(hosts(&site).contains(&target), "{:#?}", site.log);
+    }
+}
+
+#[test]
+fn resource_left_running_starts_elsewhere_only_when_its_node_is_confirmed_off() {
+    let mut site = SimSite::new(3, 1);
+    site.run_until_settled(20_000);
+    let host = site.resource_host("r1").unwrap();
+    site.set_node_attribute(host, tierce_scheduler::history::LEFT_RUNNING_ATTR, "r1");
+    site.send_node_input(host, Input::Leave);
+    site.run_for(100);
+    site.power_off(host);
+    site.run_for(10_000);
+    assert_eq!(site.resource_host("r1"), None, "{:#?}", site.log);
+
+    let changes = vec![StatusChange::Fenced { node: format!("n{}", host + 1) }];
+    site.send_node_input((host + 1) % 3, Input::UpdateStatus { request_id: 8, changes });
+    site.run_for(10_000);
+    assert!(site.resource_host("r1").is_some(), "{:#?}", site.log);
+}

@@ -105,6 +105,7 @@ pub struct SimSite {
     /// later.
     pub fence_confirmation_delay_ms: Option<u64>,
     pub extra_action_delay_ms: u64,
+    pub extra_fencing_delay_ms: u64,
     last_write_id: u64,
 }
 
@@ -179,6 +180,7 @@ impl SimSite {
             unfenceable_machines: BTreeSet::new(),
             fence_confirmation_delay_ms: None,
             extra_action_delay_ms: 0,
+            extra_fencing_delay_ms: 0,
             last_write_id: 0,
         };
         (0..nodes).for_each(|i| site.power_on(i));
@@ -550,7 +552,7 @@ impl SimSite {
                         let target =
                             (0..self.machines.len()).find(|t| node_name(*t) == node).unwrap();
                         self.schedule_event(
-                            FENCING_DURATION,
+                            FENCING_DURATION + self.extra_fencing_delay_ms * NANOS_PER_MS,
                             i,
                             Event::ExecuteFencing { call_id, target },
                         );

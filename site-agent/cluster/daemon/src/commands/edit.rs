@@ -6,11 +6,12 @@ use std::path::Path;
 use tierce_cib::views::ticket_deps::TICKET_EXEMPTION_META_ATTRIBUTE;
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_remedy::{Diagnosis, Verb, remedy};
+use tierce_scheduler::history::LEFT_RUNNING_ATTR;
 
 use super::nvpairs::{NvPairSets, get_or_create_config_section, sanitize_xml_id};
 use super::resource::{find_resource, self_and_descendants};
 use super::{CommandError, CommandOutput, run_and_submit_changes};
-use crate::findings::is_confirmed_down;
+use crate::findings::{is_confirmed_down, transient_attributes};
 
 const BAN_ID_PREFIX: &str = "cli-ban-";
 
@@ -194,7 +195,9 @@ fn cluster_property_sets(doc: &mut Document) -> NvPairSets {
 }
 
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
-    if find_configured_node(doc, name).is_ok() && !is_confirmed_down(doc, name) {
+    let may_run_resources = !is_confirmed_down(doc, name)
+        || transient_attributes(doc, name).contains_key(LEFT_RUNNING_ATTR);
+    if find_configured_node(doc, name).is_ok() && may_run_resources {
         return Err(CommandError::Forbidden(
             Diagnosis::new(format!("{name} may still run resources"))
                 .with_remedy(remedy!("stop it, or use {}", Verb::NodesConfirmOff)),

@@ -74,6 +74,10 @@ impl RunningResources {
         records.any(|(_, record)| !record.tickets.is_empty())
     }
 
+    pub(super) fn is_promoted_without_ticket(&self, rsc: &str) -> bool {
+        self.records.get(&(rsc.to_owned(), true)).is_some_and(|record| record.tickets.is_empty())
+    }
+
     /// Counts a resource as running as soon as its start or promotion is scheduled. Its tickets are
     /// recorded only if `is_guarded`.
     pub(super) fn note_scheduled_operation(&mut self, operation: &Operation, is_guarded: bool) {

@@ -36,6 +36,7 @@ impl NodeTask {
             }
             NodeCommand::Leave => {
                 self.queue_command_result(call, true);
+                self.publish_resources_left_running();
                 self.node.step(read_clock(), Input::Leave);
             }
         }

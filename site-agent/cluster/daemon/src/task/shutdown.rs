@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tierce_cib::xml::{Document, Element};
 use tierce_coordinator::HeldLease;
-use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::history::{LEFT_RUNNING_ATTR, StatusChange};
 use tokio::sync::oneshot;
 
 use super::{NodeTask, read_clock};
@@ -31,6 +31,11 @@ fn has_maintenance_attribute(cib: &Document, node: &str) -> bool {
     entries.flat_map(Element::descendants).any(|pair| pair.attr("name") == Some("maintenance"))
 }
 
+fn is_cloned(cib: &Document, rsc: &str) -> bool {
+    let clones = cib.root().descendants().filter(|e| matches!(e.name(), "clone" | "master"));
+    clones.flat_map(Element::descendants).any(|element| element.id() == Some(rsc))
+}
+
 impl NodeTask {
     pub(super) fn start_shutdown(&mut self, notify: oneshot::Sender<()>) {
         if let Some(fencing) =
@@ -50,6 +55,24 @@ impl NodeTask {
             agent_handover_deadline: handover_deadline,
             leases_before_handover: self.node.held_leases(),
         });
+    }
+
+    /// The cluster does not stop an unmanaged resource, and the guard stops only those of tickets.
+    pub(super) fn publish_resources_left_running(&mut self) {
+        let (started, _) = self.action_executor.executor.list_started_resources();
+        let unguarded = started.into_iter().filter(|resource| resource.ticket.is_none());
+        let mut ids: Vec<_> = unguarded.map(|resource| resource.spec.id).collect();
+        // The other instances of a clone may run beside this one.
+        ids.retain(|id| {
+            !is_cloned(self.node.cib(), id) || self.running_resources.is_promoted_without_ticket(id)
+        });
+        if !ids.is_empty() {
+            self.submit_status_changes(vec![StatusChange::TransientAttribute {
+                node: self.settings.node.clone(),
+                name: LEFT_RUNNING_ATTR.to_owned(),
+                value: Some(ids.join(" ")),
+            }]);
+        }
     }
 
     /// Stops the local agent. Then sets the `shutdown` attribute once another agent has renewed the

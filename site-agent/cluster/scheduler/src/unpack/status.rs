@@ -12,6 +12,7 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
+use crate::history::LEFT_RUNNING_ATTR;
 use crate::model::{NodeKind, Role, TicketState};
 use crate::options::NoQuorumPolicy;
 use crate::unpack::UnpackedCluster;
@@ -53,6 +54,9 @@ impl<'a> UnpackedCluster<'a> {
         self.unpack_node_health();
         self.unpack_all_histories(&node_states)?;
         self.unmanage_blocked_resources();
+        for (node, _) in node_states {
+            self.unmanage_resources_left_running(node);
+        }
         Ok(())
     }
 
@@ -216,6 +220,17 @@ impl<'a> UnpackedCluster<'a> {
             if self.status.is_online_and_clean(node) {
                 self.mark_for_fencing(node, "cluster does not have quorum");
             }
+        }
+    }
+
+    fn unmanage_resources_left_running(&mut self, node: NodeIx) {
+        let Some(ids) = self.node_attribute(node, LEFT_RUNNING_ATTR) else { return };
+        let is_affected = |rsc: &RscIx| {
+            let name = self.rscs[*rsc].id.split(':').next();
+            ids.split(' ').any(|id| id.split(':').next() == name)
+        };
+        for rsc in self.rscs.keys().filter(is_affected).collect::<Vec<_>>() {
+            self.status[rsc].managed = false;
         }
     }
 

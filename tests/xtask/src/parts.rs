@@ -53,7 +53,8 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
         (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS]),
         (
             Lane::Idle,
-            &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &CLIPPY, &RUSTDOC_CHECK, &SIM_AND_MODEL_CHECKS],
+            // The last part runs alone, and only clippy then keeps all cores busy.
+            &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &SIM_AND_MODEL_CHECKS, &RUSTDOC_CHECK, &CLIPPY],
         ),
     ],
     // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk

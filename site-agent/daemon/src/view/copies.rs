@@ -325,17 +325,17 @@ impl AgentSnapshot {
                 let text = format!("commits of {name} wait for a standby that is not there");
                 let configured =
                     self.config.ticket(name.as_str()).and_then(|config| config.data.as_ref());
-                let next =
-                    if configured.is_some_and(|data| data.when_alone == NoStandbyPolicy::Wait) {
-                        remedy!("bring a standby back, or set when-alone = \"go-on\"")
-                    } else if let Some(error) = &report.driver_error {
-                        let warning = report.warnings.get(&WarningKind::Promotion);
-                        let cause =
-                            warning.map_or(error.to_string(), |text| format!("{text}; {error}"));
-                        remedy!("the primary cannot go on alone; repair it at {copy_name}: {cause}")
-                    } else {
-                        remedy!("the primary goes on alone in a moment: {}", Tierce::StatusWatch)
-                    };
+                let next = if configured
+                    .is_some_and(|data| data.when_alone == NoStandbyPolicy::Wait)
+                {
+                    remedy!("bring a standby back, or set when-alone = \"go-on\"")
+                } else if let Some(error) = &report.driver_error {
+                    let warning = report.warnings.get(&WarningKind::Promotion);
+                    let cause = warning.map_or(error.clone(), |text| format!("{text}; {error}"));
+                    remedy!("the primary cannot go on alone; repair it at {copy_name}: {cause}")
+                } else {
+                    remedy!("the primary goes on alone in a moment: {}", Tierce::StatusWatch)
+                };
                 return Some(ticket_finding(
                     ticket,
                     Severity::Critical,

@@ -166,7 +166,7 @@ impl Executor {
     /// paces the restarts of a service that crashes at once.
     pub async fn wait_for_crash(&self, spec: &ResourceSpec) -> bool {
         let Some(unit) = self.settings().agent_unit_name(&spec.agent) else { return false };
-        Box::pin(self.0.systemd.wait_for_crash(&unit)).await.is_some()
+        Box::pin(self.0.systemd.wait_for_crash(&unit)).await
     }
 
     /// Returns `true` if the resource has run since boot and has not been observed stopped.

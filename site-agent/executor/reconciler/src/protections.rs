@@ -132,7 +132,7 @@ impl RepairTarget for DropInRepairTarget {
         let repairs =
             repairs.map(|r| Repair { subject: RepairSubject::DropIn(r.unit), tickets: r.tickets });
         let faults = report.faults.iter().map(|(unit, error)| {
-            if matches!(**error, UnitError::Bus(_) | UnitError::Timeout) {
+            if error.is_systemd_unreachable() {
                 return Finding::site_fault(
                     format!("{unit} cannot be monitored or controlled: {error}"),
                     remedy!("systemctl start dbus"),

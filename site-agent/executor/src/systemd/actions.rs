@@ -28,6 +28,7 @@ pub(super) async fn missing_unit_outcome(
         _ if unit.is_loaded() => return Ok(None),
         // A service can outlive its unit file, and can still be stopped.
         Action::Stop | Action::Monitor if unit.active_state() != "inactive" => return Ok(None),
+        Action::Stop | Action::Monitor if has_cleanup_unit(&unit.name) => return Ok(None),
         Action::Stop | Action::Monitor if manager.has_processes(&unit.name).await? => {
             return Ok(Some(Outcome::with_reason(
                 Status::Error,
@@ -112,6 +113,9 @@ pub(super) async fn stop_group(
     group: &UnitGroup,
     cleanup: SkippedStopCommands<'_>,
 ) -> zbus::Result<Outcome> {
+    if let Some(reason) = group.units().find_map(|unit| cleanup.missing_commands_reason(unit)) {
+        return Ok(Outcome::with_reason(Status::Error, reason));
+    }
     if let Err(error) = cleanup.save_stop_commands(group).await {
         return Ok(Outcome::with_reason(
             Status::Error,
@@ -154,11 +158,21 @@ async fn clean_up_after_stop_jobs(
     while let Some(unit) = pending.pop() {
         let name = &unit.name;
         if wait_until_down(manager, &unit).await? == "failed" || has_cleanup_unit(name) {
-            let failure =
-                Box::pin(cleanup.run_if_due(manager, &manager.load_unit(name).await?)).await?;
-            let unit = manager.load_unit(name).await?;
+            // Both checks need the same snapshot. A reload between two snapshots turns a failed
+            // stop command into a skipped one, and each check would leave it to the other.
+            let mut unit = manager.load_unit(name).await?;
+            if cleanup.are_due(&unit).await {
+                if let Some(reason) = Box::pin(cleanup.run(manager, &unit)).await? {
+                    return Ok(Some(reason));
+                }
+                unit = manager.load_unit(name).await?;
+            } else if lacks_clean_stop(&unit, cleanup.containment)
+                && let Some(reason) = Box::pin(cleanup.record_failed_stop(&unit)).await
+            {
+                return Ok(Some(reason));
+            }
             if let Some(reason) =
-                failure.or(leftover_effects_reason(manager, &unit, cleanup.containment).await?)
+                leftover_effects_reason(manager, &unit, cleanup.containment).await?
             {
                 return Ok(Some(reason));
             }

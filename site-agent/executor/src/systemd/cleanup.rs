@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use nix::libc::CLD_KILLED;
+use nix::libc::{CLD_EXITED, CLD_KILLED};
 use tierce_sys::fs::AtomicWrite;
 
 use super::escape::{self, HostSnapshot};
@@ -65,10 +65,18 @@ fn cleanup_unit_path(unit: &str) -> PathBuf {
     Path::new(drop_in::RUNTIME_UNIT_DIR).join(cleanup_unit_name(unit))
 }
 
-/// A cleanup unit exists if a stop has interrupted the start of `unit`, and the stop commands have
-/// yet to run.
+/// A cleanup unit exists until the stop commands of `unit` have succeeded. Unlike systemd's state,
+/// it outlasts a reload and a `systemctl reset-failed` that was meant for other units.
 pub(super) fn has_cleanup_unit(unit: &str) -> bool {
     cleanup_unit_path(unit).exists()
+}
+
+fn failed_stop_reason(unit: &str) -> String {
+    format!(
+        "a stop command of {unit} has failed; fix it, or stop the service by hand and type: \
+         systemctl reset-failed {unit}; rm {}",
+        cleanup_unit_path(unit).display()
+    )
 }
 
 /// Runs the skipped stop commands of one resource.
@@ -80,16 +88,55 @@ pub(super) struct SkippedStopCommands<'a> {
 }
 
 impl SkippedStopCommands<'_> {
-    /// Writes cleanup units for members that are still starting. Must precede the stop jobs,
-    /// because an interrupted start can end as `inactive`, with no sign that stop commands were
-    /// skipped.
+    /// Writes cleanup units for members that are starting or reloading. Must precede the stop jobs,
+    /// because such a member can end as `inactive`, with no sign that stop commands were skipped.
     pub(super) async fn save_stop_commands(self, group: &UnitGroup) -> Result<(), UnitError> {
         for unit in group.units() {
-            if unit.active_state() == "activating" && self.needs_stop_commands(unit).await {
+            let is_busy = matches!(unit.active_state(), "activating" | "reloading" | "refreshing");
+            if is_busy && self.needs_stop_commands(unit).await {
                 write_cleanup_unit(unit).await?;
+            } else if unit.is_active() {
+                // The unit has started again since, and systemd is about to run the commands.
+                let _ = permit::remove_if_exists(&cleanup_unit_path(&unit.name));
             }
         }
         Ok(())
+    }
+
+    /// Makes the next stop repeat the commands that have failed, and returns the reason. Returns
+    /// `None` if only systemd's state records the failure.
+    pub(super) async fn record_failed_stop(self, unit: &Unit) -> Option<String> {
+        let can_repeat = self.settings.drop_in_dir().is_some()
+            && !self.settings.is_pacemaker_managed
+            && unit.is_worker_service()
+            && unit
+                .stop_commands()
+                .any(|command| command.code == CLD_EXITED && command.status != 0);
+        (can_repeat && write_cleanup_unit(unit).await.is_ok())
+            .then(|| failed_stop_reason(&unit.name))
+    }
+
+    /// Explains why a unit must not stop while it is masked or its file is missing: systemd would
+    /// report success without a stop command.
+    pub(super) fn missing_commands_reason(self, unit: &Unit) -> Option<String> {
+        let (name, state) = (&unit.name, &unit.properties.load_state);
+        let may_have_effects = || {
+            unit.active_state() != "inactive"
+                && self.has_known_escape()
+                && baseline_path(self.root).exists()
+        };
+        (!unit.is_loaded() && (has_cleanup_unit(name) || may_have_effects())).then(|| {
+            format!("{name} is {state}, so its stop commands cannot run; unmask or restore it")
+        })
+    }
+
+    fn has_known_escape(self) -> bool {
+        matches!(
+            self.containment,
+            Containment::Uncontained(
+                UncontainedReason::Declared | UncontainedReason::UnitEscape(_)
+            )
+        )
     }
 
     /// Returns `true` if `unit`, which must be down, still needs its stop commands.
@@ -98,16 +145,13 @@ impl SkippedStopCommands<'_> {
             || unit.active_state() == "failed" && self.needs_stop_commands(unit).await
     }
 
-    /// Runs the stop commands of a unit that is down, if they are due. A success clears the
-    /// state `failed`. Returns the reason if the unit may still have effects.
-    pub(super) async fn run_if_due(
+    /// Runs the stop commands that are due. A success clears the state `failed`. Returns the reason
+    /// if the unit may still have effects.
+    pub(super) async fn run(
         self,
         manager: &ManagerProxy,
         unit: &Unit,
     ) -> zbus::Result<Option<String>> {
-        if !self.are_due(unit).await {
-            return Ok(None);
-        }
         let (name, cleanup_unit, path) =
             (&unit.name, cleanup_unit_name(&unit.name), cleanup_unit_path(&unit.name));
         if let Err(error) = write_cleanup_unit(unit).await {
@@ -122,15 +166,10 @@ impl SkippedStopCommands<'_> {
             manager.reset_failed(&cleanup_unit).await?;
             has_exited && self.had_nothing_to_undo(unit).await
         };
-        let remedy = if has_ended || unit.active_state() == "failed" {
+        if has_ended {
             let _ = permit::remove_if_exists(&path); // at worst, the commands run again
-            format!("systemctl reset-failed {name}")
-        } else {
-            format!("rm {}", path.display())
-        };
-        Ok((!has_ended).then(|| {
-            format!("a stop command of {name} has failed; stop the service by hand, then: {remedy}")
-        }))
+        }
+        Ok((!has_ended).then(|| failed_stop_reason(name)))
     }
 
     async fn needs_stop_commands(self, unit: &Unit) -> bool {
@@ -140,10 +179,12 @@ impl SkippedStopCommands<'_> {
         }
         match self.containment {
             Containment::Declared => false,
-            Containment::Uncontained(
-                UncontainedReason::Declared | UncontainedReason::UnitEscape(_),
-            ) => true,
-            _ if escape::find_escape_in_unit(unit).is_some() => true,
+            Containment::Uncontained(_)
+                if unit.exec.remain_after_exit && unit.has_completed_start() =>
+            {
+                true
+            }
+            _ if self.has_known_escape() || escape::find_escape_in_unit(unit).is_some() => true,
             // A unit that was found running had its baseline taken after its start, so any new
             // mount or address comes from another service.
             Containment::Assumed | Containment::Uncontained(UncontainedReason::Adopted)

@@ -147,11 +147,11 @@ fn render_member_settings(
     // would remove it from the group's own target.
     let disable = *role == MemberRole::Root || group.is_started_at_boot(unit);
     // Each unit gets its own instance of the lease check. With a shared one, a slow stop of any
-    // unit would delay the starts of all others.
+    // unit would delay the starts of all others. `CollectMode` keeps a failed stop visible.
     format!(
         "X-TierceDisable={disable}\nConditionPathExists={}\nRequires=tierce-lease@%n.service\n\
          After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET_UNIT}\nRefuseManualStart=no\n\
-         RefuseManualStop=no\n{section}",
+         RefuseManualStop=no\nCollectMode=inactive\n{section}",
         permit::path(root).display()
     )
 }

@@ -92,15 +92,21 @@ impl ManagerProxy {
         }
     }
 
-    /// Waits for the end of the unit's main process. Returns `None` if there is none to wait for,
+    /// Waits for the end of the unit's main process. Returns `false` if there is none to wait for,
     /// or if the unit has not failed, as when a package script stops or restarts it.
-    pub(super) async fn wait_for_crash(&self, name: &str) -> Option<()> {
-        let pid = self.load_unit(name).await.ok()?.main_pid()?;
-        tierce_sys::process::open_pidfd(pid).ok()?.readable().await.ok()?.retain_ready();
+    pub(super) async fn wait_for_crash(&self, name: &str) -> zbus::Result<bool> {
+        let Some(pid) = self.load_unit(name).await?.main_pid() else { return Ok(false) };
+        let Ok(pidfd) = tierce_sys::process::open_pidfd(pid) else { return Ok(false) };
+        if pidfd.readable().await.is_err() {
+            return Ok(false);
+        }
         loop {
-            let unit = self.load_unit(name).await.ok().filter(|unit| !unit.has_job())?;
+            let unit = self.load_unit(name).await?;
+            if unit.has_job() {
+                return Ok(false);
+            }
             if unit.main_pid() != Some(pid) && unit.active_state() != "deactivating" {
-                return (unit.active_state() == "failed").then_some(());
+                return Ok(unit.active_state() == "failed");
             }
             sleep(UNIT_POLL_INTERVAL).await;
         }

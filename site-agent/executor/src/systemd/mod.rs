@@ -100,6 +100,14 @@ pub enum UnitError {
 }
 
 impl UnitError {
+    /// Returns `true` if systemd has not answered, and `false` if it has refused the call.
+    pub fn is_systemd_unreachable(&self) -> bool {
+        match self {
+            Self::Bus(error) => is_transport_error(error),
+            error => matches!(error, Self::Timeout),
+        }
+    }
+
     fn for_path(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }
     }
@@ -260,8 +268,9 @@ impl SystemdClient {
         outcome
     }
 
-    pub(crate) async fn wait_for_crash(&self, unit: &str) -> Option<()> {
-        self.connect().await.ok()?.wait_for_crash(unit).await
+    pub(crate) async fn wait_for_crash(&self, unit: &str) -> bool {
+        let Ok(manager) = self.connect().await else { return false };
+        manager.wait_for_crash(unit).await.unwrap_or(false)
     }
 
     async fn prepare_drop_ins_and_permit(

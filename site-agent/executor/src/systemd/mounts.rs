@@ -74,14 +74,20 @@ pub(super) async fn needs_mount_pulled_in_by_tierce(
 }
 
 /// Returns `true` if Tierce has pulled the mount in and no running unit needs it.
-async fn is_pulled_in_mount_unneeded(manager: &ManagerProxy, name: &str) -> zbus::Result<bool> {
+async fn is_pulled_in_mount_unneeded(
+    manager: &ManagerProxy,
+    group: &UnitGroup,
+    name: &str,
+) -> zbus::Result<bool> {
     if !mount_marker_path(name).exists() {
         return Ok(false);
     }
     let mount = manager.load_unit(name).await?;
     for user in mount.reverse_dependencies() {
         let user = manager.load_unit(user).await?;
-        if !user.is_down() || user.has_job() {
+        // The queued start of a stopped member will find no permit.
+        let is_member = group.units().any(|member| member.name == user.name);
+        if !user.is_down() || user.has_job() && !is_member {
             return Ok(false);
         }
     }
@@ -94,7 +100,7 @@ pub(super) async fn find_leftover_mount(
     group: &UnitGroup,
 ) -> zbus::Result<Option<String>> {
     for name in mount_dependencies(group) {
-        if is_pulled_in_mount_unneeded(manager, name).await?
+        if is_pulled_in_mount_unneeded(manager, group, name).await?
             && !manager.load_unit(name).await?.is_down()
         {
             return Ok(Some(name.clone()));
@@ -109,7 +115,7 @@ pub(super) async fn unmount_unneeded(
     group: &UnitGroup,
 ) -> zbus::Result<Option<String>> {
     for name in mount_dependencies(group) {
-        if is_pulled_in_mount_unneeded(manager, name).await? {
+        if is_pulled_in_mount_unneeded(manager, group, name).await? {
             ignore_job_refusal(name, manager.stop_unit(name).await)?;
             if manager.wait_for_stable_state(name).await? == "active" {
                 return Ok(Some(busy_mount_reason(name)));

@@ -2,9 +2,8 @@
 //!
 //! An entry can outlive the grant under which it was made. Suppose that the ticket comes back and a
 //! client reuses its port. The client's packets would be translated to a backend that is gone, or
-//! be treated as part of an old connection. So the entries are deleted when the gate shuts. With
-//! the default scope, no new ones appear afterwards, because the gate drops packets before they are
-//! tracked.
+//! be treated as part of an old connection. So the entries are deleted when the gate shuts. No
+//! new ones appear afterwards, because the gate drops packets before they are tracked.
 //!
 //! Attribute numbers are those of `linux/netfilter/nfnetlink_conntrack.h`.
 
@@ -14,6 +13,7 @@ use crate::netlink::{
     MessageBuilder, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket, find_attr,
     parse_attrs,
 };
+use crate::ruleset::IPPROTO_TCP;
 use nix::errno::Errno;
 use std::net::IpAddr;
 use std::path::Path;
@@ -23,6 +23,8 @@ const IPCTNL_MSG_CT_GET: u16 = 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 2;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
 /// This file exists only if connection tracking is available in the network namespace.
@@ -42,6 +44,13 @@ struct ConntrackEntry {
     zone: Option<Vec<u8>>,
 }
 
+impl ConntrackEntry {
+    fn is_tcp(&self) -> bool {
+        let protocol = find_attr(&self.original_tuple, CTA_TUPLE_PROTO);
+        protocol.and_then(|protocol| find_attr(protocol, CTA_PROTO_NUM)) == Some(&[IPPROTO_TCP])
+    }
+}
+
 /// Deletes all tracked connections from and to a service address, and returns their number.
 ///
 /// Uses a separate socket, so that a long dump cannot delay the gate. If a dump exceeds
@@ -51,12 +60,29 @@ struct ConntrackEntry {
 ///
 /// Fails without `CAP_NET_ADMIN`, or if a netlink request fails.
 pub fn flush_conntrack(address: IpAddr) -> Result<usize, GateError> {
+    flush_conntrack_late(address, || false)
+}
+
+/// Like [`flush_conntrack`], for an address that may open again meanwhile. If `has_reopened` says
+/// so, the TCP entries stay: a new connection could break without its entry, whereas a stale one
+/// ends with a reset. Other flows recover from a deletion, and would keep a stale entry alive.
+///
+/// # Errors
+///
+/// Fails under the same conditions as [`flush_conntrack`].
+pub fn flush_conntrack_late(
+    address: IpAddr,
+    has_reopened: impl Fn() -> bool,
+) -> Result<usize, GateError> {
     if !Path::new(CONNTRACK_COUNT_SYSCTL).exists() {
         return Ok(0);
     }
     let mut count = 0;
     for end in [FlowEnd::Source, FlowEnd::Destination] {
-        let entries = list_entries(address, end).map_err(error_from_errno)?;
+        let mut entries = list_entries(address, end).map_err(error_from_errno)?;
+        if has_reopened() {
+            entries.retain(|entry| !entry.is_tcp());
+        }
         let mut socket = NetlinkSocket::open(NetlinkFamily::Netfilter).map_err(error_from_errno)?;
         for chunk in entries.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             delete_entries(&mut socket, address, chunk).map_err(error_from_errno)?;

@@ -9,9 +9,9 @@ use crate::limits::{
 };
 use crate::netlink::{NetlinkFamily, NetlinkSocket};
 use crate::ruleset::{
-    BatchSequenceNumbers, NftBatch, NftOperation, SELF_TEST_SET_NAME, TableFamily,
-    build_dump_request, expected_rule_count, guarded_set_name, layout_marker_set_name,
-    open_set_name, parse_set_elements, parse_set_name, refused_set_name,
+    BatchSequenceNumbers, LAYOUT_MARKER_SET_NAME, NftBatch, NftOperation, SELF_TEST_SET_NAME,
+    TableFamily, build_dump_request, expected_rule_count, guarded_set_name, open_set_name,
+    parse_set_elements, parse_set_name, policy_set_name,
 };
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
@@ -69,17 +69,6 @@ fn errno_mapper(operation: &'static str) -> impl Fn(Errno) -> GateError {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum TrafficScope {
-    /// Incoming, forwarded and outgoing traffic, with or without NAT. Do not use this scope on a
-    /// node that routes clients to the holder at another site, because its shut gate would drop
-    /// their packets.
-    #[default]
-    All,
-    /// Only traffic that this host receives or sends. Forwarded traffic passes.
-    HostOnly,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RenewalMethod {
     /// Updates in place if the self-test shows that the kernel supports it, and replaces otherwise.
     #[default]
@@ -101,12 +90,21 @@ pub enum ShutPolicy {
     /// elsewhere. The drawback is that one packet that arrives here over a stale route can reset a
     /// working connection with the new holder.
     Reject,
+    /// Drops what this host receives or sends, but lets it forward packets, so that its containers
+    /// reach the holder. A service behind this host or behind its NAT is then not gated.
+    Forward,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct GateOptions {
-    pub scope: TrafficScope,
-    pub renewal_method: RenewalMethod,
+impl ShutPolicy {
+    pub(crate) const ALL: [Self; 3] = [Self::Drop, Self::Reject, Self::Forward];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Drop => "drop",
+            Self::Reject => "reject",
+            Self::Forward => "forward",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +132,6 @@ pub struct GateStatus {
 #[derive(Debug)]
 pub struct Gate {
     socket: NetlinkSocket,
-    scope: TrafficScope,
     gates_arp: bool,
     updates_in_place: bool,
     /// Has an entry for each guarded address. The value is the last known state: it stays `true`
@@ -152,18 +149,18 @@ impl Gate {
     ///
     /// Fails without `CAP_NET_ADMIN` or nf_tables, if an adopted table lacks rules, or if a netlink
     /// request fails.
-    pub fn install(options: GateOptions) -> Result<Self, GateError> {
-        Self::finish_install(Self::connect_netlink(options.scope, None)?, options.renewal_method)
+    pub fn install(renewal_method: RenewalMethod) -> Result<Self, GateError> {
+        Self::finish_install(Self::connect_netlink(None)?, renewal_method)
     }
 
-    /// Like `install` with default options, but records each change in `intents`, so that any
+    /// Like `install` with `RenewalMethod::Auto`, but records each change in `intents`, so that any
     /// process can repair the gate. A change that finds the tables missing repairs them first.
     ///
     /// # Errors
     ///
     /// Fails without `CAP_NET_ADMIN` or nf_tables, or if the tables cannot be set up.
     pub fn install_with_intents(intents: IntentStore) -> Result<Self, GateError> {
-        let mut gate = Self::connect_netlink(TrafficScope::default(), Some(intents))?;
+        let mut gate = Self::connect_netlink(Some(intents))?;
         // A failed repair can be ignored, because `finish_install` either replaces the table that
         // caused the failure or reports an error itself.
         let _ = gate.repair();
@@ -199,14 +196,11 @@ impl Gate {
     ///
     /// Fails without `CAP_NET_ADMIN` or nf_tables, or if a table cannot be read.
     pub fn read_status() -> Result<Option<GateStatus>, GateError> {
-        let mut gate = Self::connect_netlink(TrafficScope::default(), None)?;
+        let mut gate = Self::connect_netlink(None)?;
         let sets = gate.list_sets(TableFamily::Inet)?;
-        let is_installed = |scope: &TrafficScope| {
-            sets.iter().any(|name| name == layout_marker_set_name(TableFamily::Inet, *scope))
-        };
-        let scope = [TrafficScope::All, TrafficScope::HostOnly].into_iter().find(is_installed);
-        let Some(scope) = scope else { return Ok(None) };
-        gate.scope = scope;
+        if !sets.iter().any(|name| name == LAYOUT_MARKER_SET_NAME) {
+            return Ok(None);
+        }
         // Check the ARP rules only if the ARP table exists, because a kernel without ARP filtering
         // never has that table.
         gate.gates_arp = gate.list_sets(TableFamily::Arp).is_ok_and(|sets| !sets.is_empty());
@@ -216,14 +210,10 @@ impl Gate {
         }))
     }
 
-    fn connect_netlink(
-        scope: TrafficScope,
-        intents: Option<IntentStore>,
-    ) -> Result<Self, GateError> {
+    fn connect_netlink(intents: Option<IntentStore>) -> Result<Self, GateError> {
         Ok(Self {
             socket: NetlinkSocket::open(NetlinkFamily::Netfilter)
                 .map_err(errno_mapper("socket"))?,
-            scope,
             gates_arp: true,
             updates_in_place: false,
             is_open_by_address: BTreeMap::new(),
@@ -272,19 +262,21 @@ impl Gate {
         if !self.is_open_by_address.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
         }
-        let set = refused_set_name(address.is_ipv6());
-        if policy == ShutPolicy::Reject {
-            self.retry_after_repair(|gate| {
-                gate.commit_batch("set the reject policy", |batch| {
-                    batch.add_elements(TableFamily::Inet, set, &[address], None);
-                })
-            })?;
-            self.update_intents(&[address], |intent| intent.rejects_when_shut = true);
-            return Ok(());
+        let has_changed = self.update_intents(&[address], |intent| intent.shut_policy = policy);
+        for candidate in ShutPolicy::ALL {
+            match policy_set_name(candidate, address.is_ipv6()) {
+                Some(set) if candidate == policy => self.retry_after_repair(|gate| {
+                    gate.commit_batch("set the policy", |batch| {
+                        batch.add_elements(TableFamily::Inet, set, &[address], None);
+                    })
+                })?,
+                Some(set) => {
+                    self.delete_from_table(TableFamily::Inet, set, address, has_changed)?
+                }
+                None => {}
+            }
         }
-        let has_changed =
-            self.update_intents(&[address], |intent| intent.rejects_when_shut = false);
-        self.delete_from_table(TableFamily::Inet, set, address, has_changed)
+        Ok(())
     }
 
     /// Stops guarding the address. Its traffic then passes, whoever holds the ticket.
@@ -595,7 +587,7 @@ impl Gate {
     /// Creates a table. An existing one is kept if it has the same layout, and replaced otherwise.
     fn ensure_table(&mut self, table: TableFamily) -> Result<(), GateError> {
         let sets = self.list_sets(table)?;
-        if sets.iter().any(|name| name == layout_marker_set_name(table, self.scope)) {
+        if sets.iter().any(|name| name == LAYOUT_MARKER_SET_NAME) {
             return Ok(());
         }
         let mut guarded = Vec::new();
@@ -605,12 +597,11 @@ impl Gate {
                 guarded.push((name, self.list_elements(table, name)?));
             }
         }
-        let scope = self.scope;
         self.commit_batch("set up", |batch| {
             if !sets.is_empty() {
                 batch.delete_table(table);
             }
-            batch.create_table(table, scope);
+            batch.create_table(table);
             for (set, elements) in &guarded {
                 let addresses: Vec<IpAddr> = elements.iter().map(|element| element.0).collect();
                 for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
@@ -706,7 +697,7 @@ impl Gate {
         );
         let result = self.socket.dump(seq, |_| count += 1);
         result.map_err(|errno| table_error_from_errno("read the rules", errno))?;
-        Ok(count == expected_rule_count(table, self.scope))
+        Ok(count == expected_rule_count(table))
     }
 }
 
@@ -739,7 +730,7 @@ pub fn run_expiry_self_test() -> Result<ExpiryTestReport, GateError> {
     let run_test = || {
         unshare(CloneFlags::CLONE_NEWNET)
             .map_err(errno_mapper("create a test network namespace"))?;
-        let mut gate = Gate::install(GateOptions::default())?;
+        let mut gate = Gate::install(RenewalMethod::Auto)?;
         let self_test = gate.self_test()?;
         let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
         gate.guard_address(address)?;

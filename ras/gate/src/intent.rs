@@ -8,6 +8,7 @@ use std::{fs, io};
 use tierce_sys::fs::AtomicWrite;
 
 use crate::clock::Deadline;
+use crate::gate::ShutPolicy;
 
 const REPAIR_MARKER_SUFFIX: &str = ".repaired";
 /// The `open_until` of an address that was shut on purpose. Any other past deadline may lag behind
@@ -17,11 +18,11 @@ pub(crate) const SHUT: Deadline = Deadline(1);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddressIntent {
     pub(crate) open_until: Deadline,
-    pub(crate) rejects_when_shut: bool,
+    pub(crate) shut_policy: ShutPolicy,
 }
 
 /// Records the intended state of each guarded address, so that any process can repair the gate.
-/// Each address has a file with the line `BOOT_ID DEADLINE_NS REJECTS`. Files from an earlier boot
+/// Each address has a file with the line `BOOT_ID DEADLINE_NS POLICY`. Files from an earlier boot
 /// are ignored.
 #[derive(Clone, Debug)]
 pub struct IntentStore {
@@ -76,17 +77,17 @@ impl IntentStore {
 
     fn read(&self, address: IpAddr) -> Option<AddressIntent> {
         let text = fs::read_to_string(self.file_path(address, "")).ok()?;
-        let (deadline, rejects) = text.strip_prefix(&self.boot_id)?.trim().split_once(' ')?;
+        let (deadline, policy) = text.strip_prefix(&self.boot_id)?.trim().split_once(' ')?;
         Some(AddressIntent {
             open_until: Deadline(deadline.parse().ok()?),
-            rejects_when_shut: rejects.parse().ok()?,
+            shut_policy: ShutPolicy::ALL.into_iter().find(|known| known.as_str() == policy)?,
         })
     }
 
     fn write(&self, address: IpAddr, intent: AddressIntent) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         let text =
-            format!("{} {} {}\n", self.boot_id, intent.open_until.0, intent.rejects_when_shut);
+            format!("{} {} {}\n", self.boot_id, intent.open_until.0, intent.shut_policy.as_str());
         AtomicWrite::volatile().write(&self.file_path(address, ""), text)
     }
 

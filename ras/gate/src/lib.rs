@@ -44,10 +44,10 @@ mod ruleset;
 pub mod vip;
 
 pub use clock::Deadline;
-pub use conntrack::flush_conntrack;
+pub use conntrack::{flush_conntrack, flush_conntrack_late};
 pub use gate::{
-    ExpiryTestReport, Gate, GateError, GateOptions, GateStatus, GuardedAddress, RenewalMethod,
-    SelfTestReport, ShutPolicy, TrafficScope,
+    ExpiryTestReport, Gate, GateError, GateStatus, GuardedAddress, RenewalMethod, SelfTestReport,
+    ShutPolicy,
 };
 pub use gate::{repair::GateRepairer, run_expiry_self_test};
 pub use intent::IntentStore;

@@ -5,6 +5,7 @@
 //!   set guarded4, guarded6                     set guarded4
 //!   set open4, open6 { flags timeout }         set open4 { flags timeout }
 //!   set refused4, refused6
+//!   set forwarded4, forwarded6
 //!   chain ... { A @guarded A != @open drop }   chain output { likewise }
 //! }                                          }
 //! ```
@@ -13,11 +14,13 @@
 //! they send the client a TCP reset or an ICMP error. For outgoing packets, they let these replies
 //! out, although the source address is shut.
 //!
-//! With `TrafficScope::All`, the first chain runs before connection tracking and address
-//! translation, and the last chain after them. So a translated flow is gated by the address on the
-//! wire. Attribute numbers are those of `linux/netfilter/nf_tables.h`.
+//! The chain `prerouting` runs before connection tracking and address translation, and
+//! `postrouting` after them. So a translated flow is gated by the address on the wire. Both skip
+//! the addresses in `forwarded`, which only `input` and `output` gate.
+//!
+//! Attribute numbers are those of `linux/netfilter/nf_tables.h`.
 
-use crate::gate::TrafficScope;
+use crate::gate::ShutPolicy;
 use crate::netlink::{
     MessageBuilder, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, find_attr, parse_attrs,
 };
@@ -26,6 +29,9 @@ use std::time::Duration;
 
 pub(crate) const TABLE_NAME: &str = "tierce";
 pub(crate) const SELF_TEST_SET_NAME: &str = "probe";
+/// An empty set, whose name has the version of the rules. It tells a later process whether it may
+/// adopt the table.
+pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout3";
 
 const NFTABLES_SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
@@ -71,18 +77,20 @@ pub(crate) fn open_set_name(v6: bool) -> &'static str {
     if v6 { "open6" } else { "open4" }
 }
 
-/// Names the set of addresses that have `ShutPolicy::Reject`.
-pub(crate) fn refused_set_name(v6: bool) -> &'static str {
+fn refused_set_name(v6: bool) -> &'static str {
     if v6 { "refused6" } else { "refused4" }
 }
 
-/// Names an empty set that is created together with the table. The name encodes the version and
-/// scope of the rules, so a later process can tell whether it may adopt the table.
-pub(crate) fn layout_marker_set_name(table: TableFamily, scope: TrafficScope) -> &'static str {
-    match (table, scope) {
-        (TableFamily::Inet, TrafficScope::All) => "layout2-everything",
-        (TableFamily::Inet, TrafficScope::HostOnly) => "layout2-host",
-        (TableFamily::Arp, _) => "layout3",
+fn forwarded_set_name(v6: bool) -> &'static str {
+    if v6 { "forwarded6" } else { "forwarded4" }
+}
+
+/// Names the set of the addresses that have `policy`. The default policy has no set.
+pub(crate) fn policy_set_name(policy: ShutPolicy, v6: bool) -> Option<&'static str> {
+    match policy {
+        ShutPolicy::Drop => None,
+        ShutPolicy::Reject => Some(refused_set_name(v6)),
+        ShutPolicy::Forward => Some(forwarded_set_name(v6)),
     }
 }
 
@@ -143,7 +151,7 @@ impl<'a> NftBatch<'a> {
 
     /// Creates the table with its sets, chains and rules. If the table exists, its rules are
     /// replaced, and the elements of its sets are kept.
-    pub(crate) fn create_table(&mut self, table: TableFamily, scope: TrafficScope) {
+    pub(crate) fn create_table(&mut self, table: TableFamily) {
         self.start_operation(NftOperation::NewTable, NLM_F_CREATE, table);
         self.builder.put_str(1, TABLE_NAME);
         self.start_operation(NftOperation::DelRule, 0, table);
@@ -157,22 +165,24 @@ impl<'a> NftBatch<'a> {
                 self.add_set(table, name, id, *v6, has_timeout);
             }
             if table == TableFamily::Inet {
-                id += 1;
-                self.add_set(table, refused_set_name(*v6), id, *v6, false);
+                for name in [refused_set_name(*v6), forwarded_set_name(*v6)] {
+                    id += 1;
+                    self.add_set(table, name, id, *v6, false);
+                }
             }
         }
         if table == TableFamily::Inet {
             self.add_set(table, SELF_TEST_SET_NAME, id + 1, false, true);
         }
-        for ChainSpec { name, hook, priority, matched_field } in chain_specs(table, scope) {
+        for ChainSpec { name, hook, priority, matched_field, actions } in chain_specs(table) {
             self.add_chain(table, name, *hook, *priority);
             for v6 in families {
-                for action in chain_actions(table, *matched_field) {
+                for action in *actions {
                     self.add_rule(table, name, *v6, *matched_field, *action);
                 }
             }
         }
-        self.add_set(table, layout_marker_set_name(table, scope), id + 2, false, false);
+        self.add_set(table, LAYOUT_MARKER_SET_NAME, id + 2, false, false);
     }
 
     fn add_set(&mut self, table: TableFamily, name: &str, id: u32, v6: bool, has_timeout: bool) {
@@ -203,8 +213,7 @@ impl<'a> NftBatch<'a> {
     }
 
     /// Appends a rule for one IP family. The rule applies `action` if the address in `field` is not
-    /// in the `open` set, but is in the `guarded` set (for a drop) or the `refused` set (for other
-    /// actions).
+    /// in the `open` set, but is in the set that belongs to the action.
     fn add_rule(
         &mut self,
         table: TableFamily,
@@ -223,10 +232,10 @@ impl<'a> NftBatch<'a> {
             }
             let (offset, len) = address_offset_and_len(table, v6, field);
             put_payload_load(out, NFT_PAYLOAD_NETWORK_HEADER, offset, len);
-            let match_set = if action == RuleAction::Drop {
-                guarded_set_name(v6)
-            } else {
-                refused_set_name(v6)
+            let match_set = match action {
+                RuleAction::Drop => guarded_set_name(v6),
+                RuleAction::AcceptForwarded => forwarded_set_name(v6),
+                _ => refused_set_name(v6),
             };
             for (set, inverted) in [(match_set, 0), (open_set_name(v6), 1)] {
                 put_expression(out, "lookup", |out| {
@@ -329,7 +338,7 @@ const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
 const NFT_CMP_EQ: u32 = 0;
 const NFT_CMP_NEQ: u32 = 1;
-const IPPROTO_TCP: u8 = 6;
+pub(crate) const IPPROTO_TCP: u8 = 6;
 
 fn put_meta_load(out: &mut MessageBuilder, key: u32) {
     put_expression(out, "meta", |out| {
@@ -367,6 +376,7 @@ fn put_counted_verdict(out: &mut MessageBuilder, code: u32) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RuleAction {
     Drop,
+    AcceptForwarded,
     RejectWithReset,
     /// An ICMP error, "administratively prohibited", goes to the sender.
     RejectWithIcmp,
@@ -380,6 +390,7 @@ impl RuleAction {
     fn encode(self, out: &mut MessageBuilder, v6: bool) {
         match self {
             Self::Drop => put_counted_verdict(out, 0),
+            Self::AcceptForwarded => put_counted_verdict(out, 1),
             Self::RejectWithReset => {
                 put_meta_load(out, 16); // l4proto
                 put_comparison(out, NFT_CMP_EQ, IPPROTO_TCP);
@@ -418,70 +429,58 @@ impl RuleAction {
     }
 }
 
-/// Returns one action per rule, in evaluation order.
-fn chain_actions(table: TableFamily, field: AddressField) -> &'static [RuleAction] {
-    match (table, field) {
-        (TableFamily::Arp, _) => &[RuleAction::Drop],
-        (TableFamily::Inet, AddressField::Destination) => {
-            &[RuleAction::RejectWithReset, RuleAction::RejectWithIcmp, RuleAction::Drop]
-        }
-        (TableFamily::Inet, AddressField::Source) => {
-            &[RuleAction::AcceptReset, RuleAction::AcceptUnreachable, RuleAction::Drop]
-        }
-    }
-}
-
 struct ChainSpec {
     name: &'static str,
     /// An `NF_INET_*` or `NF_ARP_*` hook number, depending on the table.
     hook: u32,
     priority: i32,
     matched_field: AddressField,
+    /// One for each rule, in evaluation order.
+    actions: &'static [RuleAction],
 }
 
-fn chain_specs(table: TableFamily, scope: TrafficScope) -> &'static [ChainSpec] {
-    match (table, scope) {
-        // Filter incoming and forwarded packets before NAT, and outgoing ones before and after it.
-        (TableFamily::Inet, TrafficScope::All) => &[
+fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
+    use RuleAction::{
+        AcceptForwarded, AcceptReset, AcceptUnreachable, Drop, RejectWithIcmp, RejectWithReset,
+    };
+    match table {
+        TableFamily::Inet => &[
             ChainSpec {
                 name: "prerouting",
                 hook: 0,
                 priority: -300,
                 matched_field: AddressField::Destination,
+                actions: &[AcceptForwarded, RejectWithReset, RejectWithIcmp, Drop],
+            },
+            ChainSpec {
+                name: "input",
+                hook: 1,
+                priority: -300,
+                matched_field: AddressField::Destination,
+                actions: &[Drop],
             },
             ChainSpec {
                 name: "output",
                 hook: 3,
                 priority: -300,
                 matched_field: AddressField::Source,
+                actions: &[AcceptReset, AcceptUnreachable, Drop],
             },
             ChainSpec {
                 name: "postrouting",
                 hook: 4,
                 priority: 300,
                 matched_field: AddressField::Source,
-            },
-        ],
-        (TableFamily::Inet, TrafficScope::HostOnly) => &[
-            ChainSpec {
-                name: "input",
-                hook: 1,
-                priority: -300,
-                matched_field: AddressField::Destination,
-            },
-            ChainSpec {
-                name: "output",
-                hook: 3,
-                priority: -300,
-                matched_field: AddressField::Source,
+                actions: &[AcceptForwarded, AcceptReset, AcceptUnreachable, Drop],
             },
         ],
         // Incoming ARP passes, because a standby must receive the new holder's gratuitous ARP.
-        (TableFamily::Arp, _) => &[ChainSpec {
+        TableFamily::Arp => &[ChainSpec {
             name: "output",
             hook: 1,
             priority: -300,
             matched_field: AddressField::Source,
+            actions: &[Drop],
         }],
     }
 }
@@ -498,12 +497,9 @@ fn address_offset_and_len(table: TableFamily, v6: bool, field: AddressField) -> 
     }
 }
 
-pub(crate) fn expected_rule_count(table: TableFamily, scope: TrafficScope) -> usize {
+pub(crate) fn expected_rule_count(table: TableFamily) -> usize {
     let families = if table == TableFamily::Inet { 2 } else { 1 };
-    chain_specs(table, scope)
-        .iter()
-        .map(|chain| chain_actions(table, chain.matched_field).len() * families)
-        .sum()
+    chain_specs(table).iter().map(|chain| chain.actions.len() * families).sum()
 }
 
 /// Replaces the contents of `out` with the request. If `set` is given, the dump is restricted to

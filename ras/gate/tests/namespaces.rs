@@ -14,16 +14,15 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tierce_gate::vip::VipManager;
 use tierce_gate::{
-    Deadline, Gate, GateError, GateOptions, RenewalMethod, ShutPolicy, TrafficScope,
-    flush_conntrack,
+    Deadline, Gate, GateError, RenewalMethod, ShutPolicy, flush_conntrack, flush_conntrack_late,
 };
 use tierce_tests::skip::has_root;
 use tierce_tests::wait::{Wait, wait_for};
 
 const NANOS_PER_MS: i64 = 1_000_000;
 
-fn install_gate(options: GateOptions, addresses: &[&str]) -> Gate {
-    let mut gate = Gate::install(options).unwrap();
+fn install_gate(renewal_method: RenewalMethod, addresses: &[&str]) -> Gate {
+    let mut gate = Gate::install(renewal_method).unwrap();
     for address in addresses {
         gate.guard_address(parse_ip(address)).unwrap();
     }
@@ -39,7 +38,7 @@ fn assert_shuts_at_lease_end(address: &'static str) {
     let lab = NamespacePair::new();
     let mut offsets = vec![];
     lab.run_in_holder(|| {
-        let mut gate = install_gate(GateOptions::default(), &[address]);
+        let mut gate = install_gate(RenewalMethod::Auto, &[address]);
         for lease in [400u64, 413, 450, 477, 503] {
             gate.renew(parse_ip(address), Deadline::after(Duration::from_secs(5))).unwrap();
             let prober = UdpProber::start(&lab, address);
@@ -81,10 +80,7 @@ fn ipv6_address_shuts_when_lease_expires() {
 fn assert_renewals_lose_no_probe(renewal: RenewalMethod) {
     let lab = NamespacePair::new();
     lab.run_in_holder(|| {
-        let mut gate = install_gate(
-            GateOptions { renewal_method: renewal, ..GateOptions::default() },
-            &[SERVICE_V4, SERVICE_V6],
-        );
+        let mut gate = install_gate(renewal, &[SERVICE_V4, SERVICE_V6]);
         let both = [parse_ip(SERVICE_V4), parse_ip(SERVICE_V6)];
         gate.renew_many(&both, Deadline::after(Duration::from_secs(1))).unwrap();
         let_probes_run();
@@ -132,7 +128,7 @@ const HOLDER_NETNS_ENV: &str = "TIERCE_GATE_TEST_NETNS";
 fn holder_subprocess_main() {
     let Ok(namespace) = std::env::var(HOLDER_NETNS_ENV) else { return };
     lab::enter_namespace(&namespace);
-    let mut gate = install_gate(GateOptions::default(), &[SERVICE_V4]);
+    let mut gate = install_gate(RenewalMethod::Auto, &[SERVICE_V4]);
     loop {
         gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_millis(300))).unwrap();
         std::thread::sleep(Duration::from_millis(50));
@@ -184,7 +180,7 @@ fn shut_blocks_immediately_and_spares_unguarded_addresses() {
     let (guarded, other) =
         (UdpProber::start(&lab, SERVICE_V4), UdpProber::start(&lab, UNGUARDED_V4));
     let (opened_at, shut_at) = lab.run_in_holder(|| {
-        let mut gate = install_gate(GateOptions::default(), &[SERVICE_V4, SERVICE_V6]);
+        let mut gate = install_gate(RenewalMethod::Auto, &[SERVICE_V4, SERVICE_V6]);
         gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
         let_probes_run();
         let opened_at = boottime_ns();
@@ -219,7 +215,7 @@ fn shut_blocks_immediately_and_spares_unguarded_addresses() {
 fn client_errors_after_shut(address: &str, policy: ShutPolicy) -> [Option<ErrorKind>; 2] {
     let lab = NamespacePair::new();
     let service = SocketAddr::new(parse_ip(address), 4001);
-    let mut gate = lab.run_in_holder(|| install_gate(GateOptions::default(), &[address]));
+    let mut gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[address]));
     gate.renew(service.ip(), Deadline::after(Duration::from_mins(1))).unwrap();
     gate.set_shut_policy(service.ip(), policy).unwrap();
     let listener = lab.run_in_holder(|| TcpListener::bind(service).unwrap());
@@ -284,6 +280,14 @@ fn flush_conntrack_deletes_only_entries_of_given_address() {
         assert_eq!(lab.run_in_holder(|| flush_conntrack(parse_ip(address))).unwrap(), 1);
         assert_eq!(lab.run_in_holder(|| flush_conntrack(parse_ip(address))).unwrap(), 0);
     }
+    lab.run_in_holder(|| {
+        let listener = TcpListener::bind((SERVICE_V4, 0)).unwrap();
+        let address = listener.local_addr().unwrap();
+        drop((TcpStream::connect(address).unwrap(), listener.accept().unwrap()));
+        let_probes_run();
+        assert_eq!(flush_conntrack_late(address.ip(), || true).unwrap(), 0);
+        assert_eq!(flush_conntrack_late(address.ip(), || false).unwrap(), 1);
+    });
     let remaining_entries = tracked();
     assert!(
         !remaining_entries.contains(SERVICE_V4)
@@ -306,7 +310,7 @@ fn address_replies_to_arp_only_while_open() {
         let answered = prober.stop().iter().filter(|probe| probe.replied_at.is_some()).count();
         (run_shell(&format!("ip -n {c} neigh show {SERVICE_V4}")), answered)
     };
-    let mut gate = lab.run_in_holder(|| install_gate(GateOptions::default(), &[SERVICE_V4]));
+    let mut gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[SERVICE_V4]));
     let (state, answered) = neighbour();
     assert!(!state.contains("lladdr") && answered == 0, "{state}");
     // This call needs no `run_in_holder`, because the gate's socket stays in the namespace in which
@@ -324,7 +328,7 @@ fn standby_with_shut_gate_receives_gratuitous_arp() {
     let lab = NamespacePair::new();
     let (standby, holder) = (&lab.holder_ns, &lab.client_ns);
     let (moved, old) = ("10.99.0.177", "02:00:00:00:00:99");
-    let _gate = lab.run_in_holder(|| install_gate(GateOptions::default(), &[moved]));
+    let _gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[moved]));
     run_shell(&format!("ip -n {standby} neigh add {moved} lladdr {old} nud reachable dev veth0"));
     run_shell(&format!("ip -n {holder} addr add {moved}/32 dev veth0"));
     run_shell(&format!("ip netns exec {holder} arping -q -U -c 1 -I veth0 {moved}"));
@@ -342,10 +346,10 @@ fn new_gate_adopts_guarded_and_open_addresses() {
     }
     let lab = NamespacePair::new();
     lab.run_in_holder(|| {
-        let mut first = install_gate(GateOptions::default(), &[SERVICE_V4, SERVICE_V6]);
+        let mut first = install_gate(RenewalMethod::Auto, &[SERVICE_V4, SERVICE_V6]);
         first.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
         drop(first);
-        let mut second = Gate::install(GateOptions::default()).unwrap();
+        let mut second = Gate::install(RenewalMethod::Auto).unwrap();
         let state = second.list_guarded_addresses().unwrap();
         assert_eq!(
             state.iter().map(|g| g.address).collect::<Vec<_>>(),
@@ -360,9 +364,9 @@ fn new_gate_adopts_guarded_and_open_addresses() {
             second.list_guarded_addresses().unwrap()[0].time_until_shut.unwrap()
                 <= Duration::from_secs(30)
         );
-        // A different scope replaces the table: all addresses stay guarded, but are shut.
-        let host = GateOptions { scope: TrafficScope::HostOnly, ..GateOptions::default() };
-        let mut third = Gate::install(host).unwrap();
+        // A different layout replaces the table: all addresses stay guarded, but are shut.
+        lab.run_nft("delete set inet tierce layout3");
+        let mut third = Gate::install(RenewalMethod::Auto).unwrap();
         let state = third.list_guarded_addresses().unwrap();
         assert_eq!(state.len(), 2);
         assert!(state.iter().all(|guarded| guarded.time_until_shut.is_none()));
@@ -381,7 +385,7 @@ fn nft_lists_expected_rules() {
     }
     let lab = NamespacePair::new();
     lab.run_in_holder(|| {
-        let mut gate = install_gate(GateOptions::default(), &[SERVICE_V4, SERVICE_V6]);
+        let mut gate = install_gate(RenewalMethod::Auto, &[SERVICE_V4, SERVICE_V6]);
         gate.renew_many(
             &[parse_ip(SERVICE_V4), parse_ip(SERVICE_V6)],
             Deadline::after(Duration::from_secs(9)),
@@ -410,7 +414,7 @@ fn renewal_detects_flushed_ruleset() {
         return;
     }
     let lab = NamespacePair::new();
-    let mut gate = lab.run_in_holder(|| install_gate(GateOptions::default(), &[SERVICE_V4]));
+    let mut gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[SERVICE_V4]));
     gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
     lab.run_nft("flush chain inet tierce prerouting");
     assert!(!gate.self_test().unwrap().rules_intact, "missing rules are seen by the self-test");
@@ -426,7 +430,7 @@ fn renew_rejects_out_of_range_lease_and_unguarded_address() {
     }
     let lab = NamespacePair::new();
     lab.run_in_holder(|| {
-        let mut gate = install_gate(GateOptions::default(), &[SERVICE_V4]);
+        let mut gate = install_gate(RenewalMethod::Auto, &[SERVICE_V4]);
         let result = gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_millis(4)));
         assert!(matches!(result, Err(GateError::LeaseTooShort(_))), "{result:?}");
         let result = gate.renew(parse_ip(SERVICE_V4), Deadline(1));
@@ -453,7 +457,7 @@ fn read_status_is_read_only_and_reports_indefinitely_open_address() {
     lab.run_in_holder(|| {
         assert_eq!(Gate::read_status().unwrap(), None);
         assert_eq!(lab.run_nft("list ruleset"), "", "reading the status changed the ruleset");
-        let mut gate = install_gate(GateOptions::default(), &[SERVICE_V4, SERVICE_V6]);
+        let mut gate = install_gate(RenewalMethod::Auto, &[SERVICE_V4, SERVICE_V6]);
         gate.open_until_shut(&[parse_ip(SERVICE_V4)]).unwrap();
         let status = Gate::read_status().unwrap().unwrap();
         assert!(status.rules_intact);
@@ -506,14 +510,14 @@ fn install_without_permission_reports_missing_protection() {
         // SAFETY: the raw call changes the credentials of this thread alone, which ends here.
         let result = unsafe { libc::syscall(libc::SYS_setresuid, 65_534, 65_534, 65_534) };
         assert_eq!(result, 0);
-        Gate::install(GateOptions::default()).unwrap_err()
+        Gate::install(RenewalMethod::Auto).unwrap_err()
     });
     assert!(matches!(error, GateError::NotPermitted), "{error}");
     assert!(error.to_string().contains("layer L1 is missing"));
 }
 
 #[test]
-fn forwarded_traffic_is_gated_unless_scope_is_host_only() {
+fn forwarded_traffic_is_gated_unless_policy_is_forward() {
     if !has_root() {
         return;
     }
@@ -537,13 +541,38 @@ fn forwarded_traffic_is_gated_unless_scope_is_host_only() {
         prober.stop().iter().filter(|probe| probe.replied_at.is_some()).count()
     };
     assert!(count_replies() > 0, "the path works");
-    let mut gate = lab.run_in_holder(|| install_gate(GateOptions::default(), &[service]));
+    let mut gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[service]));
     assert_eq!(count_replies(), 0);
     gate.renew(parse_ip(service), Deadline::after(Duration::from_mins(1))).unwrap();
     assert!(count_replies() > 0);
-    let host = GateOptions { scope: TrafficScope::HostOnly, ..GateOptions::default() };
-    lab.run_in_holder(|| drop(Gate::install(host).unwrap()));
-    assert!(count_replies() > 0, "shut for the host, but traffic through it passes");
+    gate.shut(parse_ip(service)).unwrap();
+    for policy in [ShutPolicy::Forward, ShutPolicy::Drop] {
+        gate.set_shut_policy(parse_ip(service), policy).unwrap();
+        assert_eq!(count_replies() > 0, policy == ShutPolicy::Forward);
+    }
+}
+
+#[test]
+fn host_that_forwards_a_shut_address_receives_nothing_itself() {
+    if !has_root() {
+        return;
+    }
+    NamespacePair::new().run_in_holder(|| {
+        let server = UdpSocket::bind((SERVICE_V4, 0)).unwrap();
+        let client = UdpSocket::bind((UNGUARDED_V4, 0)).unwrap();
+        client.connect(server.local_addr().unwrap()).unwrap();
+        let mut gate = install_gate(RenewalMethod::Auto, &[SERVICE_V4]);
+        gate.set_shut_policy(parse_ip(SERVICE_V4), ShutPolicy::Forward).unwrap();
+        assert!(server.send_to(b"shut", client.local_addr().unwrap()).is_err());
+        client.send(b"shut").unwrap();
+        let_probes_run();
+        gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
+        client.send(b"open").unwrap();
+        let mut first_datagram = [0; 4];
+        server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        server.recv(&mut first_datagram).unwrap();
+        assert_eq!(&first_datagram, b"open");
+    });
 }
 
 #[test]
@@ -553,7 +582,7 @@ fn renewal_is_fast_for_up_to_600_addresses() {
     }
     let lab = NamespacePair::new();
     lab.run_in_holder(|| {
-        let mut gate = install_gate(GateOptions::default(), &[]);
+        let mut gate = install_gate(RenewalMethod::Auto, &[]);
         let addresses: Vec<IpAddr> = (0..600u32)
             .map(|n| IpAddr::V4((u32::from_be_bytes([10, 97, 0, 0]) + n).into()))
             .collect();

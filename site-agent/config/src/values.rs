@@ -178,6 +178,7 @@ pub(crate) fn default_fence_trigger() -> PowerOffPolicy {
 pub(crate) enum ShutPolicyDef {
     Drop,
     Reject,
+    Forward,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -15,14 +15,14 @@ use std::net::IpAddr;
 use nix::errno::Errno;
 
 use super::{
-    Gate, GateError, TrafficScope, errno_mapper, table_error_from_errno, table_supports_address,
+    Gate, GateError, ShutPolicy, errno_mapper, table_error_from_errno, table_supports_address,
 };
 use crate::clock::Deadline;
 use crate::intent::{AddressIntent, IntentStore, SHUT};
 use crate::limits::{MAX_ELEMENTS_PER_MESSAGE, MAX_REPAIR_ATTEMPTS, MIN_LEASE};
 use crate::ruleset::{
     TableFamily, build_generation_request, guarded_set_name, open_set_name,
-    parse_ruleset_generation, refused_set_name,
+    parse_ruleset_generation, policy_set_name,
 };
 
 /// Restores the gate of this network namespace to the state recorded in an `IntentStore`.
@@ -61,10 +61,7 @@ impl GateRepairer {
         }
         let gate = match &mut self.gate {
             Some(gate) => gate,
-            none => none.insert(Gate::connect_netlink(
-                TrafficScope::default(),
-                Some(self.intent_store.clone()),
-            )?),
+            none => none.insert(Gate::connect_netlink(Some(self.intent_store.clone()))?),
         };
         let current =
             Some(RepairInputs { ruleset_generation: gate.read_ruleset_generation()?, intents });
@@ -81,8 +78,9 @@ struct TableDamage {
     lacks_rules: bool,
     /// Keyed by set name and expiry.
     missing_elements: BTreeMap<(&'static str, Option<Deadline>), Vec<IpAddr>>,
-    /// A restored copy of the ruleset opens what was open when it was saved.
-    reopened_addresses: Vec<IpAddr>,
+    /// A restored copy of the ruleset opens what was open when it was saved, and brings back
+    /// old policies. Keyed by set name.
+    surplus_elements: BTreeMap<&'static str, Vec<IpAddr>>,
     affected_addresses: BTreeSet<IpAddr>,
 }
 
@@ -135,8 +133,10 @@ impl Gate {
                 |set, expiry| expected.entry(set).or_default().push((address, expiry));
             expect_element(guarded_set_name(v6), None);
             expect_element(open_set_name(v6), Some(intent.open_until));
-            if intent.rejects_when_shut && table == TableFamily::Inet {
-                expect_element(refused_set_name(v6), None);
+            for policy in ShutPolicy::ALL.into_iter().filter(|_| table == TableFamily::Inet) {
+                if let Some(set) = policy_set_name(policy, v6) {
+                    expect_element(set, (policy != intent.shut_policy).then_some(SHUT));
+                }
             }
             damage.affected_addresses.extend(damage.lacks_rules.then_some(address));
         }
@@ -152,7 +152,7 @@ impl Gate {
                     damage.missing_elements.entry((set, expiry)).or_default().push(address);
                     damage.affected_addresses.insert(address);
                 } else if expiry == Some(SHUT) && present.contains_key(&address) {
-                    damage.reopened_addresses.push(address);
+                    damage.surplus_elements.entry(set).or_default().push(address);
                     damage.affected_addresses.insert(address);
                 }
             }
@@ -166,17 +166,14 @@ impl Gate {
         damage: &TableDamage,
         generation: u32,
     ) -> Result<(), Errno> {
-        let scope = self.scope;
         self.send_batch(|batch| {
             batch.require_generation(generation);
             if damage.lacks_rules {
-                batch.create_table(table, scope);
+                batch.create_table(table);
             }
-            for v6 in [false, true] {
-                let reopened = damage.reopened_addresses.iter().filter(|a| a.is_ipv6() == v6);
-                for chunk in reopened.copied().collect::<Vec<_>>().chunks(MAX_ELEMENTS_PER_MESSAGE)
-                {
-                    batch.delete_elements_if_present(table, open_set_name(v6), chunk);
+            for (set, addresses) in &damage.surplus_elements {
+                for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
+                    batch.delete_elements_if_present(table, set, chunk);
                 }
             }
             for ((set, expiry), addresses) in &damage.missing_elements {
@@ -234,7 +231,6 @@ mod tests {
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
-    use crate::ShutPolicy;
 
     const OPEN_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 10));
 

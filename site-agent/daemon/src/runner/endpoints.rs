@@ -16,12 +16,13 @@ use tierce_api::control::RouteView;
 use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config};
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, Link, VipError, VipManager};
-use tierce_gate::{Deadline, Gate, GateError, IntentStore, flush_conntrack};
+use tierce_gate::{Deadline, Gate, GateError, IntentStore, ShutPolicy};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::address_refresher::{AddressRefresh, AddressRefresher};
 use super::address_repair::{AddressRepairTarget, AddressWriter, INFINITE_ADDRESS_LIFETIME};
+use super::conntrack::ConntrackFlushQueue;
 use super::settings::{LeaseLossAction, TicketSettings};
 use crate::routes::RouteAnnouncers;
 
@@ -79,8 +80,7 @@ pub(crate) struct Endpoints {
     address_refresher: Option<AddressRefresher>,
     pub(super) address_repair: AddressRepairTarget,
     addresses_refreshed_at: HolderTime,
-    /// Each flush waits for the one before it, so that many addresses need only one thread.
-    last_conntrack_flush: Option<tokio::task::JoinHandle<()>>,
+    conntrack_flushes: ConntrackFlushQueue,
     pub(super) route_announcers: RouteAnnouncers,
     /// The error of the last gate renewal. Status shows it for every gated ticket.
     gate_renewal_error: Option<String>,
@@ -95,7 +95,7 @@ impl Endpoints {
             address_refresher: None,
             address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
-            last_conntrack_flush: None,
+            conntrack_flushes: ConntrackFlushQueue::default(),
             route_announcers: RouteAnnouncers::default(),
             gate_renewal_error: None,
         }
@@ -212,6 +212,7 @@ impl Endpoints {
             // If the gate is required, `prepare_for_ticket` has already forbidden the start.
             return if required { Err(EndpointError::NoGate) } else { Ok(()) };
         };
+        self.conntrack_flushes.mark_reopened(address.ip);
         let opened = gate.renew(address.ip, Deadline(deadline.as_nanos()));
         self.gate_renewal_error = None;
         opened.map_err(EndpointError::from)
@@ -288,23 +289,10 @@ impl Endpoints {
                 Err(error) => Err(error.into()),
             };
             tracing::debug!(ticket = %settings.name, "address shut");
-            let ip = address.ip;
-            // A failed flush is only logged, because the tracked connections time out by
-            // themselves.
-            let flush = move || {
-                if let Err(reason) = flush_conntrack(ip) {
-                    tracing::warn!(%ip, %reason, "cannot flush tracked connections");
-                }
-            };
-            // A flush takes tens of milliseconds, so many would end the other tickets' lease.
-            // If the guard's stop command exits first, the agent flushes when it returns.
-            let previous = self.last_conntrack_flush.take();
-            self.last_conntrack_flush = Some(tokio::spawn(async move {
-                if let Some(previous) = previous {
-                    let _ = previous.await;
-                }
-                let _ = tokio::task::spawn_blocking(flush).await;
-            }));
+            // The connections that a standby forwards lead to the holder, and must go on.
+            if address.when_shut != ShutPolicy::Forward {
+                self.conntrack_flushes.enqueue(address.ip);
+            }
         }
         result.and(self.delete_address(address))
     }

@@ -35,6 +35,7 @@ mod address_refresher;
 mod address_repair;
 mod adoption;
 mod borrowers;
+mod conntrack;
 mod crash_loop;
 mod dns;
 mod effects;

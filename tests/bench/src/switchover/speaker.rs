@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use tierce_bfd::BfdConfig;
 use tierce_bgp::{Asn, BgpTerm, IpNet, Speaker, SpeakerConfig};
-use tierce_gate::{Deadline, Gate, GateOptions};
+use tierce_gate::{Deadline, Gate, RenewalMethod};
 use tokio::net::UnixDatagram;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -167,7 +167,7 @@ pub(crate) fn run_speaker(args: &SpeakerArgs) -> anyhow::Result<()> {
 /// Renews three times per lease, so the gate closes only if this process stops running.
 async fn keep_gate_open(service: Ipv4Addr, lease: Duration) -> anyhow::Result<()> {
     let service = IpAddr::from(service);
-    let mut gate = Gate::install(GateOptions::default())?;
+    let mut gate = Gate::install(RenewalMethod::Auto)?;
     gate.guard_address(service)?;
     let mut ticker = interval(lease / RENEWALS_PER_LEASE);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);

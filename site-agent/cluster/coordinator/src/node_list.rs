@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use tierce_cib::refs::remote_node_names;
 use tierce_cib::xml::{Document, Element, NodeId};
+use tierce_scheduler::history::LEFT_RUNNING_ATTR;
 
 /// Maps node ids to node names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,20 +67,26 @@ pub(crate) fn was_seen_since_site_start(state: Element<'_>) -> bool {
     state.attr("in_ccm").is_some()
 }
 
+/// Returns the value of [`LEFT_RUNNING_ATTR`] in a `node_state` element.
+pub(crate) fn resources_left_running(state: Element<'_>) -> Option<&str> {
+    state.descendants().find(|pair| pair.attr("name") == Some(LEFT_RUNNING_ATTR))?.attr("value")
+}
+
 /// Returns the node names in the CIB that are neither in `node_list` nor remote nodes. A member
-/// that vanished without a clean departure may still run resources, so it is not returned even if
+/// that vanished or left resources running may still run them, so it is not returned even if
 /// `node_list` lacks it.
 pub(crate) fn unknown_node_names<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet<&'a str> {
     let remote = doc.root().child("configuration").map(remote_node_names).unwrap_or_default();
-    let expected_up = |state: Element<'_>| {
+    let may_run_resources = |state: Element<'_>| {
         was_seen_since_site_start(state) && state.attr("expected") == Some("member")
+            || resources_left_running(state).is_some()
     };
-    let expected_up: BTreeSet<&str> = cluster_node_states(doc)
-        .filter(|(_, state)| expected_up(*state))
+    let possibly_active: BTreeSet<&str> = cluster_node_states(doc)
+        .filter(|(_, state)| may_run_resources(*state))
         .map(|(name, _)| name)
         .collect();
     let names = configured_nodes(doc).chain(cluster_node_states(doc)).map(|(name, _)| name);
-    let known = |name: &str| node_list.id_of(name).is_some() || expected_up.contains(name);
+    let known = |name: &str| node_list.id_of(name).is_some() || possibly_active.contains(name);
     names.filter(|name| !known(name) && !remote.iter().any(|remote| remote == name)).collect()
 }
 
@@ -124,7 +131,7 @@ pub(crate) fn matches_node_list(doc: &Document, node_list: &NodeList) -> bool {
     find_node_mismatches(doc, node_list).is_empty()
 }
 
-/// Corrects the node entries of `doc` to match `three_node_list`. The result depends only on the
+/// Corrects the node entries of `doc` to match `node_list`. The result depends only on the
 /// arguments, so all replicas stay identical.
 pub(crate) fn reconcile_nodes(doc: &mut Document, node_list: &NodeList) {
     for mismatch in find_node_mismatches(doc, node_list) {
@@ -218,5 +225,11 @@ mod tests {
             + &node_state_xml("p5", "down")
             + "<node_state uname='far'/>";
         assert_eq!(reconcile_and_summarize(nodes, &states), "4=p4 ; p4 far");
+
+        let left_running = format!(
+            "<node_state uname='p5' in_ccm='false' expected='down'>\
+             <nvpair name='{LEFT_RUNNING_ATTR}' value='app'/></node_state>"
+        );
+        assert_eq!(reconcile_and_summarize(nodes, &left_running), "5=p5 ; p5");
     }
 }

@@ -252,7 +252,7 @@ fn online_nodes_without_true_attributes<'a>(doc: &'a Document, flags: &[&str]) -
     names
 }
 
-fn config_section_descendants<'a>(
+pub(crate) fn config_section_descendants<'a>(
     doc: &'a Document,
     name: &str,
 ) -> impl Iterator<Item = Element<'a>> + use<'a> {
@@ -569,13 +569,23 @@ impl FindingCollector<'_> {
                 remedy!("pcs property set maintenance-mode=false"),
             );
         }
+        let stopping_node = self.node_names.iter().find(|node| {
+            let attributes = transient_attributes(self.cib, node);
+            is_node_online(self.cib, node)
+                && attributes.get("shutdown").is_some_and(|at| *at != "0")
+        });
+        let stop_note = stopping_node
+            .map(|node| format!("; if it runs on {node}, the stop of that node waits for it"))
+            .unwrap_or_default();
         let unmanaged = config_section_descendants(self.cib, "resources").filter(|pair| {
             pair.attr("name") == Some("is-managed")
                 && pair.attr("value").and_then(parse_bool) == Some(false)
         });
         for id in unmanaged.filter_map(|pair| pair.parent()?.parent()?.id()) {
             self.add_finding(
-                format!("{id} is unmanaged: it is not recovered, and its ticket cannot move"),
+                format!(
+                    "{id} is unmanaged: it is not recovered, and its ticket cannot move{stop_note}"
+                ),
                 Tierce::ClusterEndResourceMaintenance(&id),
                 remedy!("pcs resource manage {id}"),
             );
@@ -593,7 +603,7 @@ impl FindingCollector<'_> {
                 );
             } else if let Some(id) = owner.id() {
                 self.add_finding(
-                    message(id),
+                    message(id) + &stop_note,
                     Tierce::ClusterEndResourceMaintenance(&id),
                     remedy!("pcs resource meta {id} maintenance="),
                 );

@@ -9,7 +9,7 @@ use crate::io::{ChangeError, ClockReading, Effect};
 use crate::journal::JournalWrite;
 use crate::limits::{LEASE_WAIT_TIMEOUT, MESSAGES_PER_CIB_DIGEST_CHECK};
 use crate::message::{Message, NodeCommand, ReplicaStamp};
-use crate::node_list::cluster_node_states;
+use crate::node_list::{cluster_node_states, resources_left_running};
 use crate::replica::{DeliveredMessage, RingQuorumState};
 
 impl Node {
@@ -17,12 +17,11 @@ impl Node {
     fn apply_departure(&mut self, node: String, ring: RingQuorumState) {
         let left_running = cluster_node_states(self.replica.cib())
             .filter(|(name, _)| *name == node)
-            .flat_map(|(_, state)| state.descendants())
-            .find(|pair| pair.attr("name") == Some(LEFT_RUNNING_ATTR))
-            .map(|pair| StatusChange::TransientAttribute {
+            .find_map(|(_, state)| resources_left_running(state))
+            .map(|ids| StatusChange::TransientAttribute {
                 node: node.clone(),
                 name: LEFT_RUNNING_ATTR.to_owned(),
-                value: pair.attr("value").map(str::to_owned),
+                value: Some(ids.to_owned()),
             });
         let mut changes = vec![StatusChange::NodePresence { node, presence: NodePresence::Left }];
         changes.extend(left_running);

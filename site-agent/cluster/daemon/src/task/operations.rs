@@ -160,24 +160,30 @@ impl NodeTask {
         }
     }
 
-    /// Clears the history of these resources on this node, so that they are reprobed and no failure
-    /// is counted.
     pub(super) fn reprobe_resources_stopped_by_guard(&mut self, mut resources: Vec<String>) {
         // Skip a resource that is recorded under a ticket again, because it has been restarted
         // since the guard stopped it.
         resources.retain(|rsc| !self.action_executor.executor.record_store().is_under_ticket(rsc));
+        for rsc in &resources {
+            self.raise_alarm(format!("the guard has stopped {rsc}: its lease ran out"));
+            self.running_resources.remove(rsc);
+        }
+        self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
+        self.reprobe_resources(resources);
+    }
+
+    /// Clears the history of these resources on this node, so that they are reprobed and no failure
+    /// is counted.
+    pub(super) fn reprobe_resources(&mut self, resources: Vec<String>) {
         let mut changes = Vec::new();
         for rsc in resources {
-            self.raise_alarm(format!("the guard has stopped {rsc}: its lease ran out"));
             self.cancel_recurring_operations(&rsc);
-            self.running_resources.remove(&rsc);
             changes.push(StatusChange::DeleteHistory {
                 node: self.settings.node.clone(),
                 instance: rsc.clone(),
                 rsc,
             });
         }
-        self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
         self.submit_status_changes(changes);
     }
 

@@ -121,6 +121,9 @@ impl NodeTask {
                     }
                     self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
                 }
+                if task == OperationTask::Stop && result.rc == 0 {
+                    self.reprobe_renamed_resources(rsc);
+                }
                 return self.handle_task_outcome(BackgroundTaskOutcome::OperationFinished {
                     call,
                     result,

@@ -3,6 +3,7 @@
 //! The order matters, because the node's departure changes the ring, and a changing ring delivers
 //! no messages. A hand-over during that time would stall while the site's lease runs out.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tierce_cib::xml::{Document, Element};
@@ -59,9 +60,13 @@ impl NodeTask {
 
     /// The cluster does not stop an unmanaged resource, and the guard stops only those of tickets.
     pub(super) fn publish_resources_left_running(&mut self) {
-        let (started, _) = self.action_executor.executor.list_started_resources();
+        let (started, unreadable) = self.action_executor.executor.list_started_resources();
         let unguarded = started.into_iter().filter(|resource| resource.ticket.is_none());
-        let mut ids: Vec<_> = unguarded.map(|resource| resource.spec.id).collect();
+        let mut ids: BTreeSet<_> = unguarded.map(|resource| resource.spec.id).collect();
+        if !unreadable.is_empty() {
+            let running = self.running_resources.resource_ids().into_iter();
+            ids.extend(running.filter(|id| !self.running_resources.is_guarded_under_ticket(id)));
+        }
         // The other instances of a clone may run beside this one.
         ids.retain(|id| {
             !is_cloned(self.node.cib(), id) || self.running_resources.is_promoted_without_ticket(id)
@@ -70,7 +75,7 @@ impl NodeTask {
             self.submit_status_changes(vec![StatusChange::TransientAttribute {
                 node: self.settings.node.clone(),
                 name: LEFT_RUNNING_ATTR.to_owned(),
-                value: Some(ids.join(" ")),
+                value: Some(Vec::from_iter(ids).join(" ")),
             }]);
         }
     }

@@ -19,6 +19,7 @@ use tokio::task::{AbortHandle, spawn_blocking};
 
 use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::actions;
+use crate::findings::{config_section_descendants, find_node_state};
 use crate::limits::STRAY_RESOURCE_SCAN_INTERVAL;
 
 /// The OCF exit codes with which a probe reports an active resource: running (0), promoted (8), and
@@ -123,6 +124,45 @@ impl NodeTask {
             self.submit_status_changes(changes);
         }
     }
+
+    /// A resource that is renamed during maintenance is found running under its new name. The stop
+    /// of the old name then ends it, and only the next monitor would notice.
+    pub(super) fn reprobe_renamed_resources(&mut self, stopped_rsc: &str) {
+        let new_names = possible_new_names(self.node.cib(), &self.settings.node, stopped_rsc);
+        if !new_names.is_empty() {
+            self.reprobe_resources(new_names);
+        }
+    }
+}
+
+/// If `rsc` is no longer configured, returns the resources with its agent that were found running
+/// on `node`, and not started there.
+fn possible_new_names(cib: &Document, node: &str, rsc: &str) -> Vec<String> {
+    let is_configured = |id: &str| {
+        config_section_descendants(cib, "resources").any(|e| e.id() == id.split(':').next())
+    };
+    if is_configured(rsc) {
+        return Vec::new();
+    }
+    let elements = find_node_state(cib, node).into_iter().flat_map(Element::descendants);
+    let histories: Vec<_> = elements.filter(|e| e.name() == "lrm_resource").collect();
+    let Some(old) = histories.iter().find(|history| history.id() == Some(rsc)) else {
+        return Vec::new();
+    };
+    let reports_running = |op: Element<'_>| {
+        op.attr("rc-code")
+            .and_then(|rc| rc.parse().ok())
+            .is_some_and(|rc| RUNNING_EXIT_CODES.contains(&rc))
+    };
+    histories
+        .iter()
+        .filter(|new| {
+            ["class", "provider", "type"].iter().all(|key| new.attr(key) == old.attr(key))
+        })
+        .filter(|new| new.children().any(reports_running))
+        .filter(|new| new.children().all(|op| op.attr("operation") == Some("monitor")))
+        .filter_map(|new| new.id().filter(|id| is_configured(id)).map(str::to_owned))
+        .collect()
 }
 
 /// True if `probe_rc` and the history disagree on whether `rsc` is installed on `node`. False after

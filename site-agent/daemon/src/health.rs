@@ -16,6 +16,7 @@ use tierce_gate::Gate;
 use tierce_gate::vip::VipManager;
 use tierce_handover::has_failed_start;
 use tierce_remedy::{Tierce, remedy};
+use tierce_routing::SessionState;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::Fault;
@@ -88,7 +89,7 @@ pub(crate) fn local_ticket_fault(
             let worst_first = [
                 (Cause::NotRunning, failed),
                 (Cause::Unreachable, unreachable),
-                (Cause::PathLost, status.routes.iter().find_map(describe_down_routers)),
+                (Cause::PathLost, status.routes.iter().find_map(describe_unusable_routers)),
                 (Cause::PathLost, describe_failed_route_check(status)),
             ];
             match worst_first.into_iter().find_map(|(cause, message)| Some((cause, message?))) {
@@ -146,12 +147,19 @@ fn route_failure_reason(route: &RouteView) -> Option<String> {
         return failures.find(|f| f.cause == Cause::Unreachable).map(|f| f.text.clone());
     }
     let failed_check = || failures.find(|f| f.cause != Cause::ProbeFailed).map(|f| f.text.clone());
-    describe_down_routers(route).or_else(failed_check)
+    describe_unusable_routers(route).or_else(failed_check)
 }
 
-fn describe_down_routers(route: &RouteView) -> Option<String> {
+fn describe_unusable_routers(route: &RouteView) -> Option<String> {
     let down: Vec<&str> = route.peers.iter().filter(|p| !p.up).map(|p| p.name.as_str()).collect();
-    (!down.is_empty()).then(|| format!("the session with router {} is down", down.join(", ")))
+    let missing_family = SessionState::FamilyNotNegotiated.to_string();
+    let mut unusable = route.peers.iter().filter(|peer| !peer.up);
+    let problem = if unusable.all(|peer| peer.state == missing_family) {
+        "lacks the route's address family"
+    } else {
+        "is down"
+    };
+    (!down.is_empty()).then(|| format!("the session with router {} {problem}", down.join(", ")))
 }
 
 /// The unmet requirements of a ticket on this machine. Each field is a message for the operator.

@@ -286,6 +286,9 @@ impl AgentSnapshot {
             let mut states = run.resources.iter().map(|resource| resource.state);
             states.all(|state| matches!(state, ResourceState::Running | ResourceState::Unknown))
         });
+        let local_status = self.local_ticket_status(ticket).filter(|_| !is_remote);
+        let awaits_lease = local_status.is_some_and(|run| run.phase == RunPhase::Stopped);
+        let has_resources = local_status.is_some_and(|run| !run.resources.is_empty());
         // The start report overrides the fault, because a site publishes the result of a start
         // before it updates its fault.
         let fault = match ticket
@@ -297,13 +300,21 @@ impl AgentSnapshot {
             Some(Err(reason)) if is_starting || (is_remote && fault.is_none()) => {
                 Some(Fault::new(term, Cause::StartFailed, reason.to_string()))
             }
-            _ if !is_remote
-                && self
-                    .local_ticket_status(ticket)
-                    .is_some_and(|run| run.phase == RunPhase::Stopped) =>
-            {
-                Some(Fault::new(term, Cause::Starting, "its lease".to_owned()))
+            Some(Ok(_)) if awaits_lease && is_adopting && has_resources => {
+                let text = format!(
+                    "the agent at {site} has restarted, and has yet to probe {}",
+                    ticket.name
+                );
+                let next = remedy!("wait: {}", Tierce::StatusWatch);
+                return Some(ticket_finding(
+                    ticket,
+                    Severity::Unknown,
+                    Cause::Starting,
+                    text,
+                    next,
+                ));
             }
+            _ if awaits_lease => Some(Fault::new(term, Cause::Starting, "its lease".to_owned())),
             _ => fault,
         };
         let empty = || {

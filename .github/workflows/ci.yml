@@ -26,6 +26,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
+      - run: .ci/run doc
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -202,11 +202,13 @@ fn assert_lost_uplink_and_lost_site_are_answered_in_time(topology: &str, uplinks
 }
 
 #[test]
+#[ignore = "slow"]
 fn sites_with_an_as_each_answer_lost_uplink_and_lost_site() {
     assert_lost_uplink_and_lost_site_are_answered_in_time("as-per-site", &["paris:eth1"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn sites_with_two_uplinks_answer_lost_uplinks_and_lost_site() {
     let uplinks = ["paris:eth1", "paris:eth2"];
     assert_lost_uplink_and_lost_site_are_answered_in_time("two-uplinks", &uplinks);

@@ -11,6 +11,7 @@ use tierce_rig::samba::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn frozen_stock_ctdb_causes_duplicate_address_and_stale_write() {
     if !has_root_and_programs(REQUIRED_PROGRAMS) {
         return;

@@ -47,6 +47,7 @@ pub(crate) struct LongRunOptions {
 const STEADY_SOAK_COMMAND: &str = "tierce-bench steady --check --only soak --minutes 30 --seed";
 
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
+    parts::RUSTDOC_CHECK,
     long_job_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
         parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.long_run_seed.to_string()])
     })
@@ -91,7 +92,14 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         |cx| {
             parts::run_machine_tests(
                 cx,
-                &["pages", "unit-lifecycle", "unit-nodes", "unit-standby", "agent-timing"],
+                &[
+                    "pages",
+                    "unit-lifecycle",
+                    "unit-nodes",
+                    "unit-standby",
+                    "agent-timing",
+                    "stop-reload",
+                ],
             )
         },
     )
@@ -148,6 +156,15 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         let filter = "test(/^data::|_site_pair_survives/) - test(major_upgrade)";
         nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
     }),
+    long_rust_test_job(
+        "peer-variants",
+        "runs slow tests with pcs, CTDB, Redis and routers",
+        |cx| {
+            let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+            let filter = "test(/^(compat|lab|samba|cluster::(ctdb|pacemaker|redis))::/)";
+            nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
+        },
+    ),
     long_rust_test_job("twenty-years", "plays twenty years on shifted clocks", |cx| {
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
         tests.env("TIERCE_SEED", cx.settings.long_run_seed.to_string());
@@ -210,6 +227,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         |cx| run_with_seed(cx, "tierce-nemesis --borrowers 500 --seed"),
     ),
     long_job_requiring_root("rig-borrowers-nodes", "does so with nodes, and with etcd", |cx| {
+        install_packages(cx, "etcd-client")?;
         run_with_seed(cx, "tierce-nemesis --borrowers 100 --sites --seed")?;
         run_with_seed(cx, "tierce-nemesis --borrowers 30 --etcd --seed")
     }),

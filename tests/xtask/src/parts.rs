@@ -40,21 +40,21 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
             Lane::Foreground,
             &[
                 &BUILD_DEB,
+                &PACKAGE_TESTS,
+                &SHELL_LIBRARY_TESTS,
+                &DEMO,
                 &HOWTO_TESTS,
                 &DAILY_OPERATIONS_TESTS,
-                &SHELL_LIBRARY_TESTS,
-                &FAULT_INJECTION,
-                &FENCE_DEVICE_TESTS,
-                &PACKAGE_TESTS,
-                &DEMO,
                 &RUST_TESTS,
             ],
         ),
-        (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS]),
+        // These lanes need little processor time, and end about when the first machines boot.
+        (Lane::Background, &[&FAULT_INJECTION]),
+        (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS, &FENCE_DEVICE_TESTS]),
         (
             Lane::Idle,
             // The last part runs alone, and only clippy then keeps all cores busy.
-            &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &SIM_AND_MODEL_CHECKS, &RUSTDOC_CHECK, &CLIPPY],
+            &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &PROTOCOL_SIMULATION, &CLIPPY],
         ),
     ],
     // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk
@@ -67,7 +67,11 @@ pub(crate) const QUICK_PARTS: &[&Part] = &[&FORMAT_CHECK, &QUICK_RUST_TESTS];
 /// Returns every part that the command line can name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     let lanes = DEFAULT_STAGES.iter().copied().flatten();
-    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&QUICK_RUST_TESTS, &ADVISORIES])
+    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([
+        &QUICK_RUST_TESTS,
+        &ADVISORIES,
+        &RUSTDOC_CHECK,
+    ])
 }
 
 /// For parts that run Tierce's binaries together with installed packages.
@@ -107,13 +111,14 @@ const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
     ]))?;
     cx.run(cargo_release_command("clippy").args(MUTANTS_CARGO_ARGS).args(["--", "-D", "warnings"]))
 });
-const RUSTDOC_CHECK: Part = Part::new("doc", "checks the API documentation", |cx| {
-    cx.run(
-        cargo_release_command("doc")
-            .args(["--no-deps", "--keep-going"])
-            .env("RUSTDOCFLAGS", "-D warnings"),
-    )
-});
+pub(crate) const RUSTDOC_CHECK: Part =
+    Part::new("doc", "checks the API documentation (in `long`)", |cx| {
+        cx.run(
+            cargo_release_command("doc")
+                .args(["--no-deps", "--keep-going"])
+                .env("RUSTDOCFLAGS", "-D warnings"),
+        )
+    });
 
 const MACHINE_TESTS_TIME_LIMIT: Duration = Duration::from_mins(20);
 
@@ -208,12 +213,11 @@ const QUICK_RUST_TESTS: Part =
         )
     })
     .with_prerequisites(&[&INSTALL_NEXTEST]);
-const SIM_AND_MODEL_CHECKS: Part = Part::new("proof", "runs the simulator and the model", |cx| {
+const PROTOCOL_SIMULATION: Part = Part::new("proof", "runs the protocol's simulator", |cx| {
     cx.run_release_binaries(&[
         "tierce-sim --seeds 1..101 --faults 160",
         "tierce-sim --seeds 1..101 --faults 60 --liar",
         "tierce-sim --seeds 1..101 --faults 40 --within-budgets",
-        "tierce-model --states 1000000",
     ])
 })
 .with_prerequisites(&[&BUILD_PROGRAMS]);

@@ -231,6 +231,7 @@ fn run_command_list(sites: &[TestSite; 2], file: &str, runs_all: bool) -> Vec<St
 }
 
 #[test]
+#[ignore = "slow"]
 fn pcs_and_crmsh_behave_as_on_pacemaker() {
     let tools = ["/usr/sbin/pcs", "/usr/sbin/crm", "/usr/bin/ipmi_sim", "/usr/sbin/fence_ipmilan"];
     if !has_root_and_programs(

@@ -96,6 +96,7 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     let Some(mut scenario) = ReplicationScenario::start("patroni", "max-loss = \"about 16MiB\"")
     else {

@@ -151,6 +151,7 @@ fn running_but_unhealthy_samba_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hung_partitioned_or_ticketless_node_stops_serving() {
     if !has_root_and_programs(REQUIRED_PROGRAMS) {
         return;

@@ -230,6 +230,7 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
         crash_service_until_ticket_moves(&start_sites_and_move_slow_stopping_service(

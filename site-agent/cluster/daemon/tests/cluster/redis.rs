@@ -72,6 +72,7 @@ fn wait_for_primary(
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_failover_preserves_acknowledged_writes() {
     if !has_prerequisites(&[RESOURCE_AGENT_PATH, "/usr/bin/redis-server"]) {
         return;

@@ -77,3 +77,6 @@ pub const EMERGENCY_STOP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub const MAX_SCANNED_PROCESSES: usize = 65_536;
 /// Exit reasons go into the CIB, which is replicated to every node.
 pub const MAX_EXIT_REASON_CHARS: usize = 256;
+
+/// How long a stop waits for the end of a unit's reload, during which systemd skips `ExecStop=`.
+pub(crate) const UNIT_RELOAD_GRACE_PERIOD: Duration = Duration::from_millis(250);

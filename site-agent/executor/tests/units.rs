@@ -266,7 +266,7 @@ impl Manager {
     ) -> fdo::Result<OwnedObjectPath> {
         assert!(self.is_subscribed);
         match mode {
-            "replace" => self.last_job_id += 1,
+            "replace" | "replace-irreversibly" => self.last_job_id += 1,
             _ => assert_eq!(mode, "ignore-dependencies", "it merges with the queued job"),
         }
         let id = self.last_job_id;

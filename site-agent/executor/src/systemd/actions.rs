@@ -7,7 +7,7 @@ use futures::future::join_all;
 use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
-use super::cleanup::{SkippedStopCommands, has_cleanup_unit};
+use super::cleanup::{PendingStopCommands, failed_stop_reason, has_cleanup_unit};
 use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
 use super::unit::{ExecCommand, Unit, mount_point};
@@ -111,19 +111,21 @@ pub(super) async fn start_group(
 pub(super) async fn stop_group(
     manager: &ManagerProxy,
     group: &UnitGroup,
-    cleanup: SkippedStopCommands<'_>,
+    cleanup: PendingStopCommands<'_>,
 ) -> zbus::Result<Outcome> {
-    if let Some(reason) = group.units().find_map(|unit| cleanup.missing_commands_reason(unit)) {
-        return Ok(Outcome::with_reason(Status::Error, reason));
-    }
-    if let Err(error) = cleanup.save_stop_commands(group).await {
+    if let Err(error) = Box::pin(cleanup.update_cleanup_units(manager, group)).await {
         return Ok(Outcome::with_reason(
             Status::Error,
             format!("cannot save the stop commands: {error}"),
         ));
     }
+    // systemd refuses to stop a frozen unit, and cannot start it again after a kill.
+    for unit in group.units().filter(|unit| unit.properties.freezer_state == "frozen") {
+        ignore_job_refusal(&unit.name, manager.thaw_unit(&unit.name).await)?;
+    }
     let (root, mut job) = (&group.root().name, "done".to_owned());
-    for batch in group.stop_batches() {
+    for mut batch in group.stop_batches() {
+        batch.retain(|unit| cleanup.missing_commands_reason(unit).is_none());
         let jobs: Vec<_> = batch.iter().map(|unit| manager.stop_unit(&unit.name)).collect();
         for (result, unit) in join_all(jobs).await.into_iter().zip(batch) {
             if unit.name == *root && (result.is_ok() || !unit.is_down() || unit.has_job()) {
@@ -132,6 +134,9 @@ pub(super) async fn stop_group(
                 ignore_job_refusal(&unit.name, result)?;
             }
         }
+    }
+    if let Some(reason) = group.units().find_map(|unit| cleanup.missing_commands_reason(unit)) {
+        return Ok(Outcome::with_reason(Status::Error, reason));
     }
     let state = manager.wait_for_stable_state(root).await?;
     let has_stopped =
@@ -151,7 +156,7 @@ pub(super) async fn stop_group(
 async fn clean_up_after_stop_jobs(
     manager: &ManagerProxy,
     group: &UnitGroup,
-    cleanup: SkippedStopCommands<'_>,
+    cleanup: PendingStopCommands<'_>,
 ) -> zbus::Result<Option<String>> {
     let mut pending: Vec<_> = group.units().cloned().collect();
     let mut visited: BTreeSet<_> = pending.iter().map(|unit| unit.name.clone()).collect();
@@ -211,7 +216,7 @@ async fn wait_until_down(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<St
         let state = manager.wait_for_stable_state(name).await?;
         if state == "active" {
             // Another unit's start has replaced the stop job.
-            ignore_job_refusal(name, manager.stop_unit(name).await)?;
+            ignore_job_refusal(name, manager.stop_unit_irreversibly(name).await)?;
         } else if state == "failed" {
             if terminate_at.is_some() && manager.has_processes(name).await? {
                 ignore_job_refusal(name, manager.send_sigterm(name).await)?;
@@ -261,7 +266,7 @@ pub(super) fn is_in_transition(unit: &Unit) -> bool {
 pub(super) async fn monitor_group(
     manager: &ManagerProxy,
     group: &UnitGroup,
-    cleanup: SkippedStopCommands<'_>,
+    cleanup: PendingStopCommands<'_>,
 ) -> zbus::Result<Outcome> {
     let root = group.root();
     let summary = format!("{} is {}", root.name, root.active_state());
@@ -285,6 +290,9 @@ pub(super) async fn monitor_group(
         if !unit.is_down() {
             let reason = format!("{summary}, but {} is {}", unit.name, unit.active_state());
             return Ok(Outcome::with_reason(Status::Error, reason));
+        }
+        if has_cleanup_unit(&unit.name) {
+            return Ok(Outcome::with_reason(Status::Error, failed_stop_reason(&unit.name)));
         }
         if cleanup.are_due(unit).await {
             let reason = format!("{0} has failed; see: systemctl status {0}", unit.name);

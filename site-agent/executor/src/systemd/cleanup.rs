@@ -1,4 +1,4 @@
-//! Runs the stop commands that systemd has skipped (C3).
+//! Runs the stop commands that systemd has skipped, and repeats those that have failed (C3).
 //!
 //! systemd skips `ExecStop=` after a crash, and after a start that has failed or was interrupted. A
 //! reload also makes systemd forget that a stop command has failed. An uncontained unit may then
@@ -7,10 +7,12 @@
 //! commands.
 
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 use std::{fs, io};
 
 use nix::libc::{CLD_EXITED, CLD_KILLED};
 use tierce_sys::fs::AtomicWrite;
+use tokio::time::sleep;
 
 use super::escape::{self, HostSnapshot};
 use super::group::UnitGroup;
@@ -18,6 +20,7 @@ use super::manager::ManagerProxy;
 use super::unit::{Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
+use crate::limits::{UNIT_POLL_INTERVAL, UNIT_RELOAD_GRACE_PERIOD};
 use crate::settings::Settings;
 use crate::spec::ResourceSpec;
 
@@ -71,7 +74,7 @@ pub(super) fn has_cleanup_unit(unit: &str) -> bool {
     cleanup_unit_path(unit).exists()
 }
 
-fn failed_stop_reason(unit: &str) -> String {
+pub(super) fn failed_stop_reason(unit: &str) -> String {
     format!(
         "a stop command of {unit} has failed; fix it, or stop the service by hand and type: \
          systemctl reset-failed {unit}; rm {}",
@@ -79,23 +82,33 @@ fn failed_stop_reason(unit: &str) -> String {
     )
 }
 
-/// Runs the skipped stop commands of one resource.
+/// Runs the skipped or failed stop commands of one resource.
 #[derive(Clone, Copy)]
-pub(super) struct SkippedStopCommands<'a> {
+pub(super) struct PendingStopCommands<'a> {
     pub(super) settings: &'a Settings,
     pub(super) root: &'a str,
     pub(super) containment: Containment,
 }
 
-impl SkippedStopCommands<'_> {
+impl PendingStopCommands<'_> {
     /// Writes cleanup units for members that are starting or reloading. Must precede the stop jobs,
     /// because such a member can end as `inactive`, with no sign that stop commands were skipped.
-    pub(super) async fn save_stop_commands(self, group: &UnitGroup) -> Result<(), UnitError> {
-        for unit in group.units() {
+    pub(super) async fn update_cleanup_units(
+        self,
+        manager: &ManagerProxy,
+        group: &UnitGroup,
+    ) -> Result<(), UnitError> {
+        let deadline = Instant::now() + UNIT_RELOAD_GRACE_PERIOD;
+        for mut unit in group.units().cloned() {
+            // If the reload ended just before the stop job, the commands would run twice.
+            while unit.active_state() == "reloading" && Instant::now() < deadline {
+                sleep(UNIT_POLL_INTERVAL).await;
+                unit = manager.load_unit(&unit.name).await?;
+            }
             let is_busy = matches!(unit.active_state(), "activating" | "reloading" | "refreshing");
-            if is_busy && self.needs_stop_commands(unit).await {
-                write_cleanup_unit(unit).await?;
-            } else if unit.is_active() {
+            if is_busy && self.needs_stop_commands(&unit).await {
+                write_cleanup_unit(&unit).await?;
+            } else if unit.active_state() == "active" {
                 // The unit has started again since, and systemd is about to run the commands.
                 let _ = permit::remove_if_exists(&cleanup_unit_path(&unit.name));
             }
@@ -106,7 +119,11 @@ impl SkippedStopCommands<'_> {
     /// Makes the next stop repeat the commands that have failed, and returns the reason. Returns
     /// `None` if only systemd's state records the failure.
     pub(super) async fn record_failed_stop(self, unit: &Unit) -> Option<String> {
-        let can_repeat = self.settings.drop_in_dir().is_some()
+        // Without the main process, such a command could succeed and do nothing.
+        let needs_main_pid =
+            unit.stop_commands().flat_map(|c| &c.argv).any(|arg| arg.contains("MAINPID"));
+        let can_repeat = !needs_main_pid
+            && self.settings.drop_in_dir().is_some()
             && !self.settings.is_pacemaker_managed
             && unit.is_worker_service()
             && unit
@@ -121,12 +138,18 @@ impl SkippedStopCommands<'_> {
     pub(super) fn missing_commands_reason(self, unit: &Unit) -> Option<String> {
         let (name, state) = (&unit.name, &unit.properties.load_state);
         let may_have_effects = || {
-            unit.active_state() != "inactive"
+            unit.unit_type() == "service"
+                && unit.active_state() != "inactive"
                 && self.has_known_escape()
                 && baseline_path(self.root).exists()
         };
         (!unit.is_loaded() && (has_cleanup_unit(name) || may_have_effects())).then(|| {
-            format!("{name} is {state}, so its stop commands cannot run; unmask or restore it")
+            format!(
+                "{name} is {state}, so its stop commands cannot run; restore it, or stop the \
+                 service by hand and type: rm -f {} {}",
+                baseline_path(self.root).display(),
+                cleanup_unit_path(name).display()
+            )
         })
     }
 
@@ -157,7 +180,7 @@ impl SkippedStopCommands<'_> {
         if let Err(error) = write_cleanup_unit(unit).await {
             return Ok(Some(format!("cannot run the stop commands of {name}: {error}")));
         }
-        tracing::info!(unit = name, "running the stop commands that systemd has skipped");
+        tracing::info!(unit = name, "running stop commands that were skipped or have failed");
         let has_ended = if manager.start_unit(&cleanup_unit).await? == "done" {
             manager.reset_failed(name).await?;
             true

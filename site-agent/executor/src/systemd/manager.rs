@@ -156,6 +156,16 @@ impl ManagerProxy {
         self.run_job(self.queue_stop(unit, "replace"), Some(unit)).await
     }
 
+    /// Like `stop_unit`, but the start of a dependent unit fails instead of cancelling the job.
+    pub(super) async fn stop_unit_irreversibly(&self, unit: &str) -> zbus::Result<String> {
+        self.run_job(self.queue_stop(unit, "replace-irreversibly"), Some(unit)).await
+    }
+
+    /// Undoes `systemctl freeze`.
+    pub(super) async fn thaw_unit(&self, unit: &str) -> zbus::Result<()> {
+        self.0.call("ThawUnit", &(unit,)).await
+    }
+
     async fn queue_stop(&self, unit: &str, mode: &str) -> zbus::Result<OwnedObjectPath> {
         self.0.call("StopUnit", &(unit, mode)).await
     }

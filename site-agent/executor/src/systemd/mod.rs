@@ -56,7 +56,7 @@ use crate::record::ResourceRecordStore;
 use crate::settings::{Settings, SystemdBus};
 use crate::spec::{Action, ActionContext, ResourceSpec};
 use claims::{DropInClaims, ReconcileState};
-use cleanup::SkippedStopCommands;
+use cleanup::PendingStopCommands;
 use escape::HostSnapshot;
 use group::{GroupDiscovery, UnitGroup, UnitTimeouts};
 use manager::{ManagerProxy, dbus_error_to_outcome, is_transport_error};
@@ -103,7 +103,8 @@ impl UnitError {
     /// Returns `true` if systemd has not answered, and `false` if it has refused the call.
     pub fn is_systemd_unreachable(&self) -> bool {
         match self {
-            Self::Bus(error) => is_transport_error(error),
+            Self::Bus(error) => !matches!(&**error, zbus::Error::MethodError(name, ..)
+                if name.starts_with("org.freedesktop.systemd1.") || name.ends_with(".InvalidArgs")),
             error => matches!(error, Self::Timeout),
         }
     }
@@ -360,7 +361,7 @@ impl SystemdClient {
             UnitGroup::from_root(root)
         };
         self.lock_unit_timeouts().insert(unit.to_owned(), group.timeouts());
-        let cleanup = SkippedStopCommands { settings, root: unit, containment };
+        let cleanup = PendingStopCommands { settings, root: unit, containment };
         match action {
             Action::Start => actions::start_group(&manager, &group).await,
             Action::Stop => actions::stop_group(&manager, &group, cleanup).await,

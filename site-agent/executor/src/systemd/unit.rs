@@ -76,6 +76,7 @@ properties!(UnitProperties {
     load_state: String,
     active_state: String,
     sub_state: String,
+    freezer_state: String,
     state_change_timestamp_monotonic: u64,
     inactive_exit_timestamp_monotonic: u64,
     inactive_enter_timestamp_monotonic: u64,

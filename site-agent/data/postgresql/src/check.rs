@@ -10,17 +10,19 @@ use crate::slots::{CANNOT_FOLLOW, Slot};
 use crate::{Postgresql, rejoin};
 
 const MIN_VERSION: u32 = 14;
-pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on, or a promotion fails";
+pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on for each change of role";
 
 /// What the replication role needs in the database `postgres` for a rewind.
-pub(crate) const GRANT_REWIND_FUNCTIONS: &str = "grant execute on function \
+pub(crate) const REWIND_GRANTS: &str = "grant execute on function \
     pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text), \
-    pg_read_binary_file(text, bigint, bigint, boolean) to tierce";
+    pg_read_binary_file(text, bigint, bigint, boolean) to tierce; \
+    grant connect on database postgres to tierce";
 const LACKS_REWIND_GRANTS: &str = "exists (select from pg_roles, unnest(array[
         'pg_ls_dir(text, boolean, boolean)', 'pg_stat_file(text, boolean)',
         'pg_read_binary_file(text)', 'pg_read_binary_file(text, bigint, bigint, boolean)'
     ]) signature
-    where rolname = 'tierce' and not has_function_privilege(oid, signature, 'execute'))";
+    where rolname = 'tierce' and not (has_function_privilege(oid, signature, 'execute')
+        and has_database_privilege(oid, 'postgres', 'connect')))";
 
 /// Only an unlogged relation has an `init` fork. The files spare a login to each database.
 const DATABASES_WITH_UNLOGGED_TABLES: &str = "select string_agg(distinct datname, ', ')
@@ -120,7 +122,7 @@ impl Postgresql {
                 && session.query_bool(LACKS_REWIND_GRANTS).await?
             {
                 problems.push(format!(
-                    "a rewind would fail; run in the database postgres: {GRANT_REWIND_FUNCTIONS}"
+                    "a rewind would fail; run in the database postgres: {REWIND_GRANTS}"
                 ));
             }
         }

@@ -223,7 +223,17 @@ impl StatusReader {
                 })
             }
             Err(error) if error.is::<ConnectionRefused>() => {
-                Ok(StoreObservation { health: StoreHealth::Busy, ..with_role(CopyRole::Unknown) })
+                // This refusal lasts, and shares its error code with those of a starting server.
+                let problem =
+                    error.to_string().contains("is not accepting connections").then(|| {
+                        "hot_standby is off; stop the server, and Tierce starts it correctly"
+                            .to_owned()
+                    });
+                Ok(StoreObservation {
+                    health: StoreHealth::Busy,
+                    problem,
+                    ..with_role(CopyRole::Unknown)
+                })
             }
             Err(_) if server.lock_file().is_none() && server.is_marked_standby() => {
                 Ok(with_role(CopyRole::Starting))

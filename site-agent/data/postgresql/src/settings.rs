@@ -31,6 +31,9 @@ const FIXED_SETTINGS: [(&str, &str); 10] = [
     ("restore_command", ""),
 ];
 
+/// Without it, commits would wait for a lost standby for ever. Versions before 17 reject it.
+const ALLOW_ALTER_SYSTEM: &str = "allow_alter_system";
+
 fn owned_names() -> impl Iterator<Item = &'static str> {
     FIXED_SETTINGS.into_iter().map(|(name, _)| name).chain(["wal_keep_size"])
 }
@@ -73,12 +76,14 @@ impl Postgresql {
         let mut text = HEADER.to_owned();
         text.extend(FIXED_SETTINGS.map(|(name, value)| format_line(name, value)));
         text += &format_line("wal_keep_size", &format!("{}MB", self.params.wal_keep_bytes >> 20));
+        let alter_system = (self.server.version() >= Some(17)).then_some(ALLOW_ALTER_SYSTEM);
+        text.extend(alter_system.map(|name| format_line(name, "on")));
         text += &format_line("include_if_exists", &own_files[1].to_string_lossy());
         let mut has_changed = conf_file::edit(&own_files[0], |_| text.into_bytes()).await?;
 
         let all = Configuration::read(&self.params.config_file, &self.server.directory)?;
         let is_own = |name| all.entry(name).is_some_and(|entry| own_files.contains(&entry.file));
-        if !owned_names().all(is_own) {
+        if !owned_names().chain(alter_system).all(is_own) {
             self.remove_overrides(&all, session).await?;
             has_changed = true;
         }
@@ -101,6 +106,11 @@ impl Postgresql {
             [&kept, moved.unwrap_or_default().as_bytes(), include.as_bytes()].concat()
         })
         .await?;
+        if altered(ALLOW_ALTER_SYSTEM).is_some() {
+            // `ALTER SYSTEM` cannot reset this one.
+            let is_ban = |name: &str, _: &str| name == ALLOW_ALTER_SYSTEM;
+            conf_file::edit(&auto_conf, |text| conf_file::without(text, is_ban)).await?;
+        }
         let Some(session) = session else {
             let is_owned = |name: &str, _: &str| owned_names().any(|owned| owned == name);
             conf_file::edit(&auto_conf, |text| conf_file::without(text, is_owned)).await?;

@@ -73,6 +73,10 @@ struct SegmentFilter {
 
 impl SegmentFilter {
     fn admit(&mut self, path: &str) -> bool {
+        // `pg_rewind` would fail to read a socket in the data directory.
+        if path.contains(".s.PGSQL.") {
+            return false;
+        }
         let Some(file) = path.strip_prefix("pg_wal/") else { return true };
         let status = file.strip_prefix("archive_status/").and_then(|file| file.rsplit_once('.'));
         let name = status.map_or(file, |(name, _)| name);

@@ -14,7 +14,7 @@ use tierce_driver_api::tools::Account;
 
 use self::installation::{Change, Installation, plan_file, read_or_empty};
 pub use self::upgrade::upgrade;
-use crate::check::GRANT_REWIND_FUNCTIONS;
+use crate::check::REWIND_GRANTS;
 
 /// Plans the set-up, and carries it out if the request says so. The source keeps serving.
 ///
@@ -108,7 +108,7 @@ async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<Str
         session.execute(hide_password).await?;
         let statements = format!(
             "{verb} role \"tierce\" login replication password '{}'; {grant};
-            {GRANT_REWIND_FUNCTIONS}",
+            {REWIND_GRANTS}",
             request.password
         );
         session.execute(&statements).await?;

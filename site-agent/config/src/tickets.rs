@@ -30,6 +30,7 @@ impl ConfigChecker {
                 hint,
             );
         }
+        self.check_addresses_are_unique(config);
         self.check_dns_names_are_unique(config);
         self.check_prefix_owners(config);
         if config.tickets.len() > limits::MAX_TICKETS {
@@ -95,6 +96,20 @@ impl ConfigChecker {
                 data.validate(config, ticket, |key, message, hint| {
                     self.report_error(&format!("{location}, data, {key}"), message, hint);
                 });
+            }
+        }
+    }
+
+    /// Two tickets can be at two sites, and a shared address would then answer at both.
+    fn check_addresses_are_unique(&mut self, config: &Config) {
+        let mut listed = BTreeSet::new();
+        for ticket in &config.tickets {
+            for address in ticket.addresses.iter().filter(|address| !listed.insert(address.ip)) {
+                self.report_error(
+                    &format!("[[ticket]] {}, address", ticket.name),
+                    format!("{} is listed twice", address.ip),
+                    "delete one of the tables: an address belongs to one ticket",
+                );
             }
         }
     }
@@ -432,12 +447,8 @@ impl ConfigChecker {
                 );
             }
         }
-        for (index, address) in ticket.addresses.iter().enumerate() {
+        for address in &ticket.addresses {
             let key_location = format!("{location}, address");
-            if ticket.addresses[..index].iter().any(|earlier| earlier.ip == address.ip) {
-                let message = format!("{} is listed twice", address.ip);
-                self.report_error(&key_location, message, "delete one of the tables");
-            }
             let max = if address.ip.is_ipv4() { 32 } else { 128 };
             if address.prefix_len.is_some_and(|p| p > max) {
                 self.report_error(

@@ -196,6 +196,41 @@ pub(crate) fn find_missing_endpoints(
     registry.tickets().filter_map(find_gap).collect()
 }
 
+/// Compares the addresses of `config` with those that other sites have reported. Returns a finding
+/// for each one that belongs to another ticket there, because it could answer at two sites.
+pub(crate) fn find_address_conflicts(registry: &Registry, config: &Config) -> Vec<Finding> {
+    let owners: BTreeMap<_, _> = config
+        .tickets
+        .iter()
+        .flat_map(|ticket| ticket.addresses.iter().map(move |address| (address.ip, &ticket.name)))
+        .collect();
+    if owners.is_empty() {
+        return Vec::new();
+    }
+    let mut findings = Vec::new();
+    for site in registry.voting_site_names().iter().filter(|site| site.as_str() != config.site) {
+        for ticket in registry.tickets() {
+            for endpoint in ticket.endpoint_report(site).into_iter().flat_map(|r| &r.endpoints) {
+                if let Endpoint::Address { ip, .. } = endpoint
+                    && let Some(owner) = owners.get(ip)
+                    && owner.as_str() != ticket.name.as_str()
+                {
+                    let text = format!(
+                        "{ip} belongs to {owner} at {} and to {} at {site}, so both could serve it",
+                        config.site, ticket.name
+                    );
+                    let remedy = remedy!(
+                        "remove it from its old ticket at all sites first; if {site} is down, \
+                         restart this agent with the new file"
+                    );
+                    findings.push(Finding::new(Severity::Degraded, Cause::Config, text, remedy));
+                }
+            }
+        }
+    }
+    findings
+}
+
 /// Reports a standby route that routers may prefer to the holder's. They reach the MED only if all
 /// routes of the ticket have the same AS path, policy and neighbouring AS.
 pub(crate) fn unsafe_standby_route_finding(

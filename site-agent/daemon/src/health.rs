@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use nix::sys::statvfs::statvfs;
 use tierce_api::check::Check;
 use tierce_api::control::{ResourceState, RouteView};
 use tierce_api::finding::{Cause, Finding};
@@ -47,9 +48,8 @@ pub(crate) fn local_ticket_fault(
             (Cause::Starting, down().next()?.id.clone())
         }
         RunPhase::Stopped => {
-            let prerequisite = missing.and_then(|m| {
-                m.resource_agent_problem.clone().or_else(|| m.policy_conflict.clone())
-            });
+            let prerequisite = missing
+                .and_then(|m| m.resource_problem.clone().or_else(|| m.policy_conflict.clone()));
             let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable);
             let message = message.or_else(|| describe_failed_route_check(status));
             return message
@@ -169,7 +169,7 @@ pub(crate) struct MissingPrerequisites {
     pub(crate) policy_conflict: Option<String>,
     /// Another site has an address, a route or a name for the ticket that this one lacks.
     pub(crate) missing_endpoint: Option<Finding>,
-    resource_agent_problem: Option<String>,
+    resource_problem: Option<String>,
     address_interface_problem: Option<String>,
     /// Not shown in the status output, because the OSPF route already reports its lost neighbours
     /// there.
@@ -180,10 +180,9 @@ pub(crate) struct MissingPrerequisites {
 pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
     let mut messages = Vec::new();
     for (ticket, m) in find_missing_prerequisites(config, VipManager::open().ok().as_mut()) {
-        let problems =
-            [m.resource_agent_problem, m.address_interface_problem, m.ospf_interface_problem]
-                .into_iter()
-                .flatten();
+        let problems = [m.resource_problem, m.address_interface_problem, m.ospf_interface_problem]
+            .into_iter()
+            .flatten();
         messages.extend(problems.map(|message| format!("{ticket}: {message}")));
     }
     messages.dedup();
@@ -205,6 +204,16 @@ pub fn stale_gate_addresses(config: &Config) -> Vec<std::net::IpAddr> {
     closed.filter(|address| !configured.contains(address)).collect()
 }
 
+/// No resource starts unless its record can be written.
+fn describe_full_runtime_dir(config: &Config) -> Option<String> {
+    let directory = config.runtime_dir();
+    let volume = directory.ancestors().find_map(|path| statvfs(path).ok())?;
+    // A file system without a limit reports zero for both numbers.
+    let is_full = volume.blocks() > 0 && volume.blocks_free() == 0
+        || volume.files() > 0 && volume.files_free() == 0;
+    is_full.then(|| format!("the file system of {} is full", directory.display()))
+}
+
 /// Checks the resource agents and interfaces of all tickets. Blocks on the file system.
 pub(crate) fn find_missing_prerequisites(
     config: &Config,
@@ -212,11 +221,14 @@ pub(crate) fn find_missing_prerequisites(
 ) -> BTreeMap<String, MissingPrerequisites> {
     let settings = executor_settings(config);
     let mut by_ticket = BTreeMap::new();
+    let full_runtime_dir = describe_full_runtime_dir(config);
     for ticket in &config.tickets {
         let agent = ticket.resources.iter().find_map(|resource| {
             let program = settings.agent_path(&resource.agent.parse::<AgentName>().ok()?)?;
             (!program.is_file()).then(|| format!("the agent {} is not installed", resource.agent))
         });
+        let needs_records = !ticket.resources.is_empty() || config.cluster.is_some();
+        let resource_problem = agent.or_else(|| full_runtime_dir.clone().filter(|_| needs_records));
         let mut fault = |name: &String, ip: Option<_>| match links.as_mut()?.find_link(name) {
             Ok(link) if ip.is_some_and(|ip| !link.supports_family_of(ip)) => {
                 Some(format!("IPv6 is disabled on the interface {name}"))
@@ -227,13 +239,13 @@ pub(crate) fn find_missing_prerequisites(
         };
         let link = ticket.addresses.iter().find_map(|a| fault(a.interface.as_ref()?, Some(a.ip)));
         let ospf_link = ticket.ospf.iter().find_map(|ospf| fault(&ospf.interface, None));
-        if agent.is_some() || link.is_some() || ospf_link.is_some() {
+        if resource_problem.is_some() || link.is_some() || ospf_link.is_some() {
             by_ticket.insert(
                 ticket.name.clone(),
                 MissingPrerequisites {
                     policy_conflict: None,
                     missing_endpoint: None,
-                    resource_agent_problem: agent,
+                    resource_problem,
                     address_interface_problem: link,
                     ospf_interface_problem: ospf_link,
                 },

@@ -31,6 +31,7 @@ use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
+use crate::endpoint_report::find_address_conflicts;
 use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::reload::{find_protection_regression, note_reload};
@@ -192,6 +193,7 @@ impl Agent {
         if let Some(name) = self.shared.find_held_ticket_with_changed_lending(&old, &new).await {
             return Err(ReloadError::LendingChanged(name));
         }
+        reject_new_address_conflict(&self.shared, new.clone()).await?;
         self.reject_unsafe_freeze_changes(&new, &runs).await?;
         let regression = |t: &TicketConfig| {
             let run = runs.get(&t.name).map(|run| (&run.protection_assessment, run.is_active()));
@@ -328,6 +330,20 @@ impl Agent {
             Err(_) => "the certificate is not reloaded yet: the disk is slow".to_owned(),
         }
     }
+}
+
+/// Ignores the conflicts that exist already, so that a reload can resolve them one by one.
+async fn reject_new_address_conflict(
+    shared: &AgentContext,
+    new: Config,
+) -> Result<(), ReloadError> {
+    let old = shared.config();
+    let conflict = shared.member.inspect(move |member, _| {
+        let registry = member.registry()?;
+        let known = find_address_conflicts(registry, &old);
+        find_address_conflicts(registry, &new).into_iter().find(|finding| !known.contains(finding))
+    });
+    conflict.await.flatten().map_or(Ok(()), |finding| Err(ReloadError::AddressConflict(finding)))
 }
 
 /// Returns the tickets whose endpoints may still be open with the settings from before a reload.

@@ -103,6 +103,8 @@ pub(crate) enum ReloadError {
     PrimaryCopyReconfigured { ticket: String, node: String },
     #[error("{0}")]
     Unprotected(tierce_api::finding::Finding),
+    #[error("{0}")]
+    AddressConflict(tierce_api::finding::Finding),
     #[error("loss-policy may not change while {0} is being probed; try again")]
     LossPolicyChangedDuringProbe(String),
     #[error(

@@ -23,7 +23,7 @@ use tierce_ticket::report::{Fault, TicketRecord};
 use super::AgentSnapshot;
 use super::status::no_majority_remedy;
 use crate::capabilities;
-use crate::endpoint_report::unsafe_standby_route_finding;
+use crate::endpoint_report::{find_address_conflicts, unsafe_standby_route_finding};
 use crate::health::is_site_fit;
 use crate::runner::RunPhase;
 
@@ -73,6 +73,9 @@ impl AgentSnapshot {
             findings.extend(self.member_findings());
             findings.extend(self.untrusted_node_finding());
             findings.extend(self.unconfigured_ticket_findings(tickets));
+            if let Some(registry) = &self.member_state.registry {
+                findings.extend(find_address_conflicts(registry, &self.config));
+            }
             let sites = self.member_state.voting_sites();
             for ticket in tickets {
                 findings.extend(self.service_availability_finding(ticket));

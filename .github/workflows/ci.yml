@@ -26,7 +26,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
-      - run: .ci/run doc
+      - run: .ci/run long doc
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

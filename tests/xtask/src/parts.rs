@@ -67,11 +67,7 @@ pub(crate) const QUICK_PARTS: &[&Part] = &[&FORMAT_CHECK, &QUICK_RUST_TESTS];
 /// Returns every part that the command line can name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     let lanes = DEFAULT_STAGES.iter().copied().flatten();
-    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([
-        &QUICK_RUST_TESTS,
-        &ADVISORIES,
-        &RUSTDOC_CHECK,
-    ])
+    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&QUICK_RUST_TESTS, &ADVISORIES])
 }
 
 /// For parts that run Tierce's binaries together with installed packages.
@@ -111,14 +107,13 @@ const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
     ]))?;
     cx.run(cargo_release_command("clippy").args(MUTANTS_CARGO_ARGS).args(["--", "-D", "warnings"]))
 });
-pub(crate) const RUSTDOC_CHECK: Part =
-    Part::new("doc", "checks the API documentation (in `long`)", |cx| {
-        cx.run(
-            cargo_release_command("doc")
-                .args(["--no-deps", "--keep-going"])
-                .env("RUSTDOCFLAGS", "-D warnings"),
-        )
-    });
+pub(crate) const RUSTDOC_CHECK: Part = Part::new("doc", "checks the API documentation", |cx| {
+    cx.run(
+        cargo_release_command("doc")
+            .args(["--no-deps", "--keep-going"])
+            .env("RUSTDOCFLAGS", "-D warnings"),
+    )
+});
 
 const MACHINE_TESTS_TIME_LIMIT: Duration = Duration::from_mins(20);
 

@@ -271,7 +271,7 @@ impl Gate {
                     })
                 })?,
                 Some(set) => {
-                    self.delete_from_table(TableFamily::Inet, set, address, has_changed)?
+                    self.delete_from_table(TableFamily::Inet, set, address, has_changed)?;
                 }
                 None => {}
             }

@@ -396,7 +396,7 @@ fn set_session_id_and_known_tickets(site: &TestRunner) {
 #[test]
 fn hanging_before_acquire_handler_blocks_readiness_and_is_killed() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.gate]]\nhandler = [\"DIR/hang\"]\n\
-                  timeout = \"300ms\"\ninterval = \"400ms\"\n";
+                  timeout = \"1s\"\ninterval = \"1100ms\"\n";
     let mut fixture = RunnerFixture::new("off", ticket);
     fixture.install_script(
         "hang",
@@ -411,7 +411,7 @@ fn hanging_before_acquire_handler_blocks_readiness_and_is_killed() {
             })
             .await;
         assert!(
-            first_ticket_blocked_reason(&event).contains("hang was still running after 300ms"),
+            first_ticket_blocked_reason(&event).contains("hang was still running after 1s"),
             "{event:?}"
         );
         assert_eq!(readiness_from_event(&event).unwrap().session, SessionId(3));

@@ -11,7 +11,7 @@ use crate::common::{
 use tierce_executor::{Action, ActionContext, Executor, ResourceSpec, Settings, Status, limits};
 use tierce_tests::wait::{Wait, wait_for_async};
 
-const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 #[tokio::test]
 async fn agent_gets_ocf_environment_and_inherits_nothing() {

@@ -106,8 +106,9 @@ fn drill_passes_and_reports_timing_of_each_layer() {
     if !has_prerequisites() {
         return;
     }
-    let out =
-        Command::new(ensure_cli_built()).args(["lab", "drill", "-o", "json"]).output().unwrap();
+    // `tests/run long lab-drill` checks the default allowance, without other tests beside it.
+    let args = ["lab", "drill", "-o", "json", "--allowance", &ALLOWANCE_MS.to_string()];
+    let out = Command::new(ensure_cli_built()).args(args).output().unwrap();
     let stderr = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.success(), "{stderr}");
     let report: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();

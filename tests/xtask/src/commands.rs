@@ -12,7 +12,7 @@ use crate::parts::{
 use crate::process::{parse_command, stdout_if_success};
 use crate::runner::Part;
 use crate::setup::{
-    BUILD_DEB, BUILD_PROGRAMS, BUILD_TESTS, INSTALL_PACKAGES, MUTANTS_CARGO_ARGS,
+    BUILD_BENCHMARKS, BUILD_DEB, BUILD_PROGRAMS, BUILD_TESTS, INSTALL_PACKAGES, MUTANTS_CARGO_ARGS,
     cargo_release_command, install_cargo_tool,
 };
 
@@ -31,7 +31,7 @@ const COMMANDS: &[Part] = &[
     Part::new("bench", "runs benchmark NAME, or lists the benchmarks", |cx| {
         exec_with_user_args(cx, "tierce-bench")
     })
-    .with_prerequisites(PROGRAM_PREREQUISITES),
+    .with_prerequisites(&[&BUILD_BENCHMARKS]),
     Part::new("sim", "simulates members: --seed N, --seeds A..B, --hours H", |cx| {
         exec_with_user_args(cx, "tierce-sim")
     })

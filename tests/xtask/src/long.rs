@@ -17,8 +17,8 @@ use crate::parts::{
 use crate::process::{parse_command, stdout_if_success};
 use crate::runner::{self, Part, PartAction, PartRunner};
 use crate::setup::{
-    BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES, MUTANTS_CARGO_ARGS,
-    cargo_release_command, install_packages, with_conda_packages,
+    BUILD_BENCHMARKS, BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES,
+    MUTANTS_CARGO_ARGS, cargo_release_command, install_packages, with_conda_packages,
 };
 use crate::{commands, nextest};
 
@@ -217,7 +217,10 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     soak_job("soak-postgresql"),
     soak_job("soak-patroni"),
     soak_job("soak-mariadb"),
-    soak_job("soak-valkey").with_prerequisites(&[&BUILD_PROGRAMS, &FETCH_VALKEY]),
+    soak_job("soak-valkey").with_prerequisites(&[&BUILD_BENCHMARKS, &FETCH_VALKEY]),
+    long_job_requiring_root("lab-drill", "checks the lab's outages against the prediction", |cx| {
+        cx.run_release_binaries(&["tierce lab drill"; 3])
+    }),
     long_job_requiring_root("rig-faults", "injects random faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --fired 5 --seed")
     }),
@@ -261,16 +264,16 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         parts::run_machine_tests(cx, &["pages", "growing"])
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
-    long_job_requiring_root("sabotage", "damages routes, addresses and names 60 times", |cx| {
+    benchmark_job("sabotage", "damages routes, addresses and names 60 times", |cx| {
         run_with_seed(cx, "tierce-bench switchover --check --only sabotage --faults 60 --seed")
     }),
-    long_job_requiring_root("steady-faults", "cuts links, and times the fastest takeover", |cx| {
+    benchmark_job("steady-faults", "cuts links, and times the fastest takeover", |cx| {
         run_with_seed(cx, "tierce-bench steady --check --only takeover,partition,cuts --seed")
     }),
-    long_job_requiring_root("steady-soak-1", "holds leases under load for half an hour", |cx| {
+    benchmark_job("steady-soak-1", "holds leases under load for half an hour", |cx| {
         run_with_seed(cx, STEADY_SOAK_COMMAND)
     }),
-    long_job_requiring_root("steady-soak-2", "does so again with the next seed", |cx| {
+    benchmark_job("steady-soak-2", "does so again with the next seed", |cx| {
         let seed = cx.settings.long_run_seed.wrapping_add(1);
         cx.run(cx.release_binary_command(STEADY_SOAK_COMMAND).arg(seed.to_string()))
     }),
@@ -295,6 +298,8 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         run_with_seed(cx, "tierce-sim --hours 0.25 --faults 40 --within-budgets --from")
     }),
     long_job("rule-mutants", "breaks each rule once, and expects a test to notice", |cx| {
+        let mut clippy = cargo_release_command("clippy");
+        cx.run(clippy.args(MUTANTS_CARGO_ARGS).args(["--", "-D", "warnings"]))?;
         cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
         cx.run_release_binaries(&["tierce-mutants"])
     }),
@@ -322,6 +327,10 @@ const fn long_job_requiring_root(
     action: PartAction,
 ) -> Part {
     long_job(name, description, action).with_prerequisites(PROGRAM_PREREQUISITES).requiring_root()
+}
+
+const fn benchmark_job(name: &'static str, description: &'static str, action: PartAction) -> Part {
+    long_job_requiring_root(name, description, action).with_prerequisites(&[&BUILD_BENCHMARKS])
 }
 
 const fn long_rust_test_job(
@@ -356,7 +365,7 @@ const fn drbd_fault_job(name: &'static str) -> Part {
 }
 
 const fn soak_job(name: &'static str) -> Part {
-    long_job_requiring_root(name, "mixes faults and a DBA's events on this store", |cx| {
+    benchmark_job(name, "mixes faults and a DBA's events on this store", |cx| {
         let store = cx.part_name.trim_start_matches("soak-");
         let is_postgresql = store == "postgresql";
         let (minutes, size_mib) = if is_postgresql { (60, 2048) } else { (20, 128) };

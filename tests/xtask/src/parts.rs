@@ -11,8 +11,8 @@ use crate::nextest;
 use crate::process::{is_installed, parse_command};
 use crate::runner::{Part, Stage};
 use crate::setup::{
-    BUILD_DEB, BUILD_MACHINE_IMAGE, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY, INSTALL_NEXTEST,
-    INSTALL_PACKAGES, MACHINE_IMAGE_DIR, MUTANTS_CARGO_ARGS, cargo_release_command,
+    BUILD_BENCHMARKS, BUILD_DEB, BUILD_MACHINE_IMAGE, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY,
+    INSTALL_NEXTEST, INSTALL_PACKAGES, MACHINE_IMAGE_DIR, cargo_release_command,
     run_packaging_script, with_conda_packages, with_deb_paths,
 };
 
@@ -67,7 +67,11 @@ pub(crate) const QUICK_PARTS: &[&Part] = &[&FORMAT_CHECK, &QUICK_RUST_TESTS];
 /// Returns every part that the command line can name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     let lanes = DEFAULT_STAGES.iter().copied().flatten();
-    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&QUICK_RUST_TESTS, &ADVISORIES])
+    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([
+        &QUICK_RUST_TESTS,
+        &ADVISORIES,
+        &BUILD_BENCHMARKS,
+    ])
 }
 
 /// For parts that run Tierce's binaries together with installed packages.
@@ -95,17 +99,11 @@ const BOOK_AND_WORKFLOW_CHECKS: Part =
             cx.run(mdbook.args(["build", "docs", "--dest-dir"]).arg(cx.target_path("book")))
         })
     });
-const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
-    // Lint in the release profile, to reuse the build scripts and proc macros that the release
-    // build has compiled.
-    cx.run(cargo_release_command("clippy").args([
-        "--all-targets",
-        "--keep-going",
-        "--",
-        "-D",
-        "warnings",
-    ]))?;
-    cx.run(cargo_release_command("clippy").args(MUTANTS_CARGO_ARGS).args(["--", "-D", "warnings"]))
+/// `BUILD_TESTS` lints the tests. The release profile reuses the build scripts and proc macros that
+/// the release build has compiled.
+const CLIPPY: Part = Part::new("clippy", "lints the libraries and programs", |cx| {
+    let options = "--lib --bins --examples --keep-going -- -D warnings";
+    cx.run(cargo_release_command("clippy").args(options.split(' ')))
 });
 pub(crate) const RUSTDOC_CHECK: Part = Part::new("doc", "checks the API documentation", |cx| {
     cx.run(

@@ -42,11 +42,16 @@ pub(crate) const FETCH_VALKEY: Part = Part::new("valkey", "fetches Valkey", |cx|
 })
 .with_prerequisites(&[&INSTALL_PACKAGES]);
 pub(crate) const BUILD_PROGRAMS: Part =
-    Part::new("programs", "builds the programs (at first 12 minutes on two cores)", |cx| {
-        cx.run(cargo_release_command("build").arg("--bins"))
+    Part::new("programs", "builds the programs (at first 20 minutes on two cores)", |cx| {
+        cx.run(cargo_release_command("build").args(["--bins", "--exclude", "tierce-bench"]))
     });
+pub(crate) const BUILD_BENCHMARKS: Part =
+    Part::new("bench-program", "builds the benchmarks", |cx| {
+        cx.run(cargo_release_command("build").arg("--bins"))
+    })
+    .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_PROGRAMS]);
 pub(crate) const BUILD_TESTS: Part =
-    Part::new("test-programs", "builds the Rust tests", nextest::build_test_binaries)
+    Part::new("test-programs", "builds and lints the Rust tests", nextest::build_test_binaries)
         .with_prerequisites(&[&INSTALL_NEXTEST, &BUILD_PROGRAMS]);
 pub(crate) const BUILD_DEB: Part = Part::new("deb", "builds the Debian package", build_deb)
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_PROGRAMS])

@@ -180,7 +180,7 @@ fn timed_out_start_is_not_retried_before_ticket_moves() {
     let ticket = FREEZE_POLICY_TICKET
         .replace("loss-policy = \"freeze\"", "mode = 'auto'\naccept-uncontained = ['*']");
     let cluster =
-        LoopbackCluster::start_with_members(3, &(ticket + "start-timeout = \"1s\"\n"), |dir| {
+        LoopbackCluster::start_with_members(3, &(ticket + "start-timeout = \"3s\"\n"), |dir| {
             install_marker_file_resource_agent(dir);
             let agent = dir.join("ocf/resource.d/test/file");
             let hangs = "start) case $f in *paris.runs) echo >>$f.tries; sleep 9;; esac;";

@@ -19,22 +19,12 @@ const BREADTH_FIRST: SearchOptions = SearchOptions {
 };
 const DEPTH_FIRST: SearchOptions = SearchOptions { order: SearchOrder::Depth, ..BREADTH_FIRST };
 
+/// The next test covers five more scopes.
 #[test]
-fn quick_lease_scopes_have_no_violations() {
-    for name in ["lapse", "old-views", "restart", "restart-on-ledger", "lending"] {
+fn quick_scopes_have_no_violations() {
+    for name in ["old-views", "lending", "ledger-snapshot"] {
         let scope = AnyModelScope::find_by_name(name).expect("known scope");
         let report = scope.run_model_check(None, BREADTH_FIRST);
-        println!("{}", report.format_summary());
-        assert!(report.failures.is_empty(), "{}\n{:#?}", report.format_summary(), report.failures);
-    }
-}
-
-#[test]
-fn quick_ledger_scopes_have_no_violations() {
-    for name in ["ledger-elections", "ledger-snapshot"] {
-        let report = AnyModelScope::find_by_name(name)
-            .expect("known scope")
-            .run_model_check(None, BREADTH_FIRST);
         println!("{}", report.format_summary());
         assert!(report.failures.is_empty(), "{}\n{:#?}", report.format_summary(), report.failures);
     }

@@ -7,11 +7,11 @@ use tierce_sim::simulation::run_plan;
 /// The repairs that follow the faults do not count towards this number.
 const FAULTS_PER_PLAN: usize = 80;
 
-/// `TIERCE_SEEDS` sets the number of seeds.
+/// `TIERCE_SEEDS` sets the number of seeds. `tests/run proof` runs more and longer plans.
 #[test]
 fn random_faults_preserve_safety_and_liveness() {
     let seed_count = std::env::var("TIERCE_SEEDS").ok().and_then(|s| s.parse().ok());
-    let seed_count = seed_count.unwrap_or(if cfg!(debug_assertions) { 20 } else { 200 });
+    let seed_count = seed_count.unwrap_or(20);
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
     let failures: Vec<String> = std::thread::scope(|s| {
         let jobs: Vec<_> = (0..cores)

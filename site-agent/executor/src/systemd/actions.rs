@@ -7,28 +7,35 @@ use futures::future::join_all;
 use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
-use super::cleanup::{PendingStopCommands, failed_stop_reason, has_cleanup_unit};
+use super::cleanup::{
+    PendingStopCommands, failed_stop_reason, has_cleanup_unit, may_have_failed_unrepeatable_stop,
+};
 use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
+use super::unclean_stop::UncleanStopMarker;
 use super::unit::{ExecCommand, Unit, mount_point};
 use super::{escape, mounts, permit, scopes};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
 use crate::outcome::{Outcome, Status};
+use crate::settings::Settings;
 use crate::spec::Action;
 
 /// Returns `None` if the action should go ahead. Stopping a missing unit succeeds unless the unit
 /// has left processes.
 pub(super) async fn missing_unit_outcome(
     manager: &ManagerProxy,
+    settings: &Settings,
     unit: &Unit,
     action: Action,
 ) -> zbus::Result<Option<Outcome>> {
+    let has_unproven_stop =
+        || has_cleanup_unit(&unit.name) || UncleanStopMarker::new(settings, &unit.name).is_set();
     let status = match action {
         _ if unit.is_loaded() => return Ok(None),
         // A service can outlive its unit file, and can still be stopped.
         Action::Stop | Action::Monitor if unit.active_state() != "inactive" => return Ok(None),
-        Action::Stop | Action::Monitor if has_cleanup_unit(&unit.name) => return Ok(None),
+        Action::Stop | Action::Monitor if has_unproven_stop() => return Ok(None),
         Action::Stop | Action::Monitor if manager.has_processes(&unit.name).await? => {
             return Ok(Some(Outcome::with_reason(
                 Status::Error,
@@ -160,28 +167,10 @@ async fn clean_up_after_stop_jobs(
 ) -> zbus::Result<Option<String>> {
     let mut pending: Vec<_> = group.units().cloned().collect();
     let mut visited: BTreeSet<_> = pending.iter().map(|unit| unit.name.clone()).collect();
+    let mut first_failure = None;
     while let Some(unit) = pending.pop() {
-        let name = &unit.name;
-        if wait_until_down(manager, &unit).await? == "failed" || has_cleanup_unit(name) {
-            // Both checks need the same snapshot. A reload between two snapshots turns a failed
-            // stop command into a skipped one, and each check would leave it to the other.
-            let mut unit = manager.load_unit(name).await?;
-            if cleanup.are_due(&unit).await {
-                if let Some(reason) = Box::pin(cleanup.run(manager, &unit)).await? {
-                    return Ok(Some(reason));
-                }
-                unit = manager.load_unit(name).await?;
-            } else if lacks_clean_stop(&unit, cleanup.containment)
-                && let Some(reason) = Box::pin(cleanup.record_failed_stop(&unit)).await
-            {
-                return Ok(Some(reason));
-            }
-            if let Some(reason) =
-                leftover_effects_reason(manager, &unit, cleanup.containment).await?
-            {
-                return Ok(Some(reason));
-            }
-        }
+        // Go on after a failure, so that each failure gets a record.
+        first_failure = first_failure.or(Box::pin(complete_stop(manager, &unit, cleanup)).await?);
         for part in unit.properties.consists_of {
             if visited.insert(part.clone()) {
                 // systemd has queued this stop already. Request it again, because at shutdown the
@@ -191,6 +180,9 @@ async fn clean_up_after_stop_jobs(
                 pending.push(manager.load_unit(&part).await?);
             }
         }
+    }
+    if first_failure.is_some() {
+        return Ok(first_failure);
     }
     // Record `systemd-run` units only if the root was still up, so that a repeated stop does not
     // restore a record that the operator has removed.
@@ -205,6 +197,50 @@ async fn clean_up_after_stop_jobs(
     Box::pin(scopes::stop_owned_scopes(manager, cleanup.root)).await?;
     let mount = Box::pin(mounts::unmount_unneeded(manager, group)).await?;
     Ok(scopes::leftover_scopes_reason(manager, cleanup.root).await?.or(mount))
+}
+
+/// Waits for the end of one unit, and runs the stop commands that it still needs. Returns the
+/// reason if it may still have effects.
+async fn complete_stop(
+    manager: &ManagerProxy,
+    unit: &Unit,
+    cleanup: PendingStopCommands<'_>,
+) -> zbus::Result<Option<String>> {
+    let name = &unit.name;
+    let unclean_stop = UncleanStopMarker::new(cleanup.settings, name);
+    let has_failed = wait_until_down(manager, unit).await? == "failed";
+    if !has_failed && !has_cleanup_unit(name) && !unclean_stop.is_set() {
+        return Ok(None);
+    }
+    let is_unclean = |unit: &Unit| {
+        unit.active_state() == "failed" && lacks_clean_stop(unit, cleanup.containment)
+    };
+    // Both checks need the same snapshot. A reload between two snapshots turns a failed stop
+    // command into a skipped one, and each check would leave it to the other.
+    let mut unit = manager.load_unit(name).await?;
+    if cleanup.are_due(&unit).await {
+        if !has_cleanup_unit(name) && may_have_failed_unrepeatable_stop(&unit) {
+            unclean_stop.set();
+            return Ok(Some(unclean_stop.reason()));
+        }
+        let failure = Box::pin(cleanup.run(manager, &unit)).await?;
+        // The cleanup unit replaces the marker, so that one remedy is enough.
+        if failure.is_none() || has_cleanup_unit(name) {
+            unclean_stop.clear();
+        }
+        if failure.is_some() {
+            return Ok(failure);
+        }
+        unit = manager.load_unit(name).await?;
+    } else if is_unclean(&unit)
+        && let Some(reason) = Box::pin(cleanup.record_failed_stop(&unit)).await
+    {
+        return Ok(Some(reason));
+    }
+    if is_unclean(&unit) {
+        unclean_stop.set();
+    }
+    leftover_effects_reason(manager, &unit, cleanup).await
 }
 
 /// Waits until the unit has failed, or is inactive without a process. Returns that state.
@@ -298,7 +334,7 @@ pub(super) async fn monitor_group(
             let reason = format!("{0} has failed; see: systemctl status {0}", unit.name);
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
-        if let Some(reason) = leftover_effects_reason(manager, unit, cleanup.containment).await? {
+        if let Some(reason) = leftover_effects_reason(manager, unit, cleanup).await? {
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
     }
@@ -353,18 +389,21 @@ async fn recorded_failures(
 async fn leftover_effects_reason(
     manager: &ManagerProxy,
     unit: &Unit,
-    containment: Containment,
+    PendingStopCommands { settings, containment, .. }: PendingStopCommands<'_>,
 ) -> zbus::Result<Option<String>> {
     let name = &unit.name;
     if manager.has_processes(name).await? {
         return Ok(Some(leftover_processes_reason(name)));
     }
-    Ok((unit.active_state() == "failed" && lacks_clean_stop(unit, containment)).then(|| {
-        format!(
-            "no stop command has ended {name}; stop the service by hand, then: systemctl \
-             reset-failed {name}"
-        )
-    }))
+    let unclean_stop = UncleanStopMarker::new(settings, name);
+    let can_leave_effects = match containment {
+        Containment::Declared => false,
+        Containment::Assumed | Containment::SelfProtected => unit.exec.remain_after_exit,
+        Containment::Uncontained(_) => true,
+    };
+    let is_unclean = can_leave_effects && unclean_stop.is_set()
+        || unit.active_state() == "failed" && lacks_clean_stop(unit, containment);
+    Ok(is_unclean.then(|| unclean_stop.reason()))
 }
 
 /// Returns `true` if the failed unit has effects that only its stop commands undo, and those

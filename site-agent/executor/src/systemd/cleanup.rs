@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::escape::{self, HostSnapshot};
 use super::group::UnitGroup;
 use super::manager::ManagerProxy;
-use super::unit::{Unit, hex_escape_unit_name, split_stem_and_type};
+use super::unit::{ExecCommand, Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{UNIT_POLL_INTERVAL, UNIT_RELOAD_GRACE_PERIOD};
@@ -117,12 +117,9 @@ impl PendingStopCommands<'_> {
     }
 
     /// Makes the next stop repeat the commands that have failed, and returns the reason. Returns
-    /// `None` if only systemd's state records the failure.
+    /// `None` if they cannot be repeated.
     pub(super) async fn record_failed_stop(self, unit: &Unit) -> Option<String> {
-        // Without the main process, such a command could succeed and do nothing.
-        let needs_main_pid =
-            unit.stop_commands().flat_map(|c| &c.argv).any(|arg| arg.contains("MAINPID"));
-        let can_repeat = !needs_main_pid
+        let can_repeat = !unit.stop_commands().any(needs_main_pid)
             && self.settings.drop_in_dir().is_some()
             && !self.settings.is_pacemaker_managed
             && unit.is_worker_service()
@@ -134,7 +131,7 @@ impl PendingStopCommands<'_> {
     }
 
     /// Explains why a unit must not stop while it is masked or its file is missing: systemd would
-    /// report success without a stop command.
+    /// report success without a stop command. If the lease ends first, the guard ends the unit.
     pub(super) fn missing_commands_reason(self, unit: &Unit) -> Option<String> {
         let (name, state) = (&unit.name, &unit.properties.load_state);
         let may_have_effects = || {
@@ -254,6 +251,22 @@ impl PendingStopCommands<'_> {
         others.extend(unit.dependencies().flat_map(as_resource));
         run_blocking(HostSnapshot::capture).await.escape_since(&baseline, &others).is_some()
     }
+}
+
+/// Without the main process, such a command could succeed and do nothing.
+fn needs_main_pid(command: &ExecCommand) -> bool {
+    command.argv.iter().any(|arg| arg.contains("MAINPID"))
+}
+
+/// Returns `true` if a stop command that cannot be repeated may have caused the unit's failure.
+/// After a reload, only the main process's late exit shows that systemd has run the command.
+pub(super) fn may_have_failed_unrepeatable_stop(unit: &Unit) -> bool {
+    let stop_started_at = unit.properties.active_exit_timestamp_monotonic;
+    unit.has_completed_start()
+        && stop_started_at < unit.exec.exec_main_exit_timestamp_monotonic
+        && unit
+            .stop_commands()
+            .any(|c| needs_main_pid(c) && !only_signals_main_process(&c.argv.join(" ")))
 }
 
 /// No reload is needed afterwards, because systemd loads a new unit file on demand.

@@ -6,6 +6,7 @@
 //! | `group` | finds the sockets, timers and parts that belong to a resource's unit |
 //! | `actions` | starts, stops and monitors such a group |
 //! | `cleanup` | runs the stop commands that systemd has skipped |
+//! | `unclean_stop` | remembers a unit that has ended without them |
 //! | `scopes` | follows the processes that leave through `su` or `systemd-run` |
 //! | `mounts` | finds the mounts that the units pull in |
 //! | `permit` | lets a resource's units start only under the lease (C6) |
@@ -25,6 +26,7 @@ mod manager;
 mod mounts;
 mod permit;
 mod scopes;
+mod unclean_stop;
 mod unit;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -334,7 +336,9 @@ impl SystemdClient {
                 format!("{unit} has exited, and starts again"),
             ));
         }
-        if let Some(outcome) = actions::missing_unit_outcome(&manager, &root, action).await? {
+        if let Some(outcome) =
+            actions::missing_unit_outcome(&manager, settings, &root, action).await?
+        {
             return Ok(outcome);
         }
         // A probe installs the ordering in advance, so that the start need not wait for a systemd
@@ -362,6 +366,10 @@ impl SystemdClient {
         };
         self.lock_unit_timeouts().insert(unit.to_owned(), group.timeouts());
         let cleanup = PendingStopCommands { settings, root: unit, containment };
+        // Not only after a start by Tierce, because Pacemaker starts its units itself.
+        if group.root().is_active() {
+            unclean_stop::clear_markers(settings, &group);
+        }
         match action {
             Action::Start => actions::start_group(&manager, &group).await,
             Action::Stop => actions::stop_group(&manager, &group, cleanup).await,

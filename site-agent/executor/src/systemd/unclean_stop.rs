@@ -1,0 +1,62 @@
+//! Remembers that a unit has ended without undoing its effects.
+//!
+//! systemd's state `failed` is not enough, because a `systemctl reset-failed` that is meant for
+//! other units clears it too.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use super::group::UnitGroup;
+use super::unit::hex_escape_unit_name;
+use crate::settings::Settings;
+
+/// An empty file, which lasts until the unit starts again, its stop commands succeed, the operator
+/// removes it, or the machine reboots.
+pub(super) struct UncleanStopMarker<'a> {
+    unit: &'a str,
+    /// `None` unless systemd has booted this machine.
+    path: Option<PathBuf>,
+}
+
+impl<'a> UncleanStopMarker<'a> {
+    pub(super) fn new(settings: &Settings, unit: &'a str) -> Self {
+        let name = format!("tierce-stop-{}.unclean", hex_escape_unit_name(unit));
+        Self { unit, path: settings.drop_in_dir().map(|dir| dir.join(name)) }
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true))
+    }
+
+    pub(super) fn set(&self) {
+        if let Some(Err(error)) = self.path.as_ref().map(File::create) {
+            tracing::warn!(unit = self.unit, %error, "cannot record the unclean stop of a unit");
+        }
+    }
+
+    pub(super) fn clear(&self) {
+        if let Some(path) = &self.path {
+            let _ = fs::remove_file(path); // usually absent; status names one that remains
+        }
+    }
+
+    /// Includes the commands with which the operator declares the unit stopped.
+    pub(super) fn reason(&self) -> String {
+        let removal = self.path.as_ref().map(|path| format!("; rm -f {}", path.display()));
+        format!(
+            "no stop command has ended {0}; stop the service by hand, then: systemctl \
+             reset-failed {0}{1}",
+            self.unit,
+            removal.unwrap_or_default()
+        )
+    }
+}
+
+/// Forgets the earlier stops of a group that runs again.
+pub(super) fn clear_markers(settings: &Settings, group: &UnitGroup) {
+    for unit in group.units() {
+        for name in unit.properties.consists_of.iter().chain([&unit.name]) {
+            UncleanStopMarker::new(settings, name).clear();
+        }
+    }
+}

@@ -84,6 +84,8 @@ impl FromStr for ControlData {
 pub enum PostmasterStatus {
     Starting,
     Ready,
+    /// The server replays its log with `hot_standby = off`, so it admits no client.
+    WarmStandby,
     Stopping,
 }
 
@@ -109,7 +111,8 @@ impl LockFile {
             socket_dir: line(4).to_owned(),
             listen_address: line(5).to_owned(),
             status: match line(7) {
-                "ready" | "standby" => PostmasterStatus::Ready,
+                "ready" => PostmasterStatus::Ready,
+                "standby" => PostmasterStatus::WarmStandby,
                 "stopping" => PostmasterStatus::Stopping,
                 _ => PostmasterStatus::Starting,
             },

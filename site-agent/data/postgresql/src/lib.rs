@@ -55,6 +55,7 @@ pub struct Postgresql {
     params: Params,
     server: LocalServer,
     status_reader: StatusReader,
+    crash_tracker: RefCell<startup::CrashTracker>,
     /// What the last `reconcile` has found.
     warnings: RefCell<StoreWarnings>,
     login_check: RefCell<Option<readiness::LoginCheck>>,
@@ -104,6 +105,7 @@ impl Driver for Postgresql {
             spec,
             server,
             status_reader: StatusReader::default(),
+            crash_tracker: RefCell::default(),
             warnings: RefCell::default(),
             login_check: RefCell::default(),
             unlogged_table_scan: std::rc::Rc::default(),
@@ -133,6 +135,7 @@ impl Driver for Postgresql {
         let other_copies = self.spec.other_copies().count();
         let mut observation =
             self.status_reader.observe(server, other_copies, find_upstream).await?;
+        self.crash_tracker.borrow_mut().annotate(&mut observation);
         if let Some(status) = standby {
             let name = self.standby_name(&status).await?;
             observation.standby_id = name.id;
@@ -235,6 +238,7 @@ impl Driver for Postgresql {
         let must_log_limits = self.has_limits_to_log.take()
             && urgency == Urgency::Planned
             && self.server.is_running().await?;
+        self.crash_tracker.take();
         self.server.demote_with(self.session(), deadline).await?;
         self.warnings.take();
         if must_log_limits {
@@ -282,6 +286,7 @@ impl Driver for Postgresql {
 #[async_trait(?Send)]
 impl rejoin::Supervisor for Postgresql {
     async fn halt(&self, timeout: Duration) -> Result<LocalServer> {
+        self.crash_tracker.take();
         self.server.stop(timeout).await?;
         Ok(self.server.clone())
     }

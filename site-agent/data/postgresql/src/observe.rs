@@ -143,6 +143,13 @@ fn with_role(role: CopyRole) -> StoreObservation {
     StoreObservation { role, ..StoreObservation::default() }
 }
 
+/// A warm standby refuses with the error code of a starting server, so the lock file decides.
+pub(crate) fn classify_refusal(status: Option<PostmasterStatus>) -> StoreObservation {
+    let problem = (status == Some(PostmasterStatus::WarmStandby))
+        .then(|| "hot_standby is off; stop the server, and Tierce starts it correctly".to_owned());
+    StoreObservation { health: StoreHealth::Busy, problem, ..with_role(CopyRole::Unknown) }
+}
+
 /// Keeps its connections, so that a server that admits no further client still answers.
 #[derive(Debug, Default)]
 pub struct StatusReader {
@@ -223,17 +230,7 @@ impl StatusReader {
                 })
             }
             Err(error) if error.is::<ConnectionRefused>() => {
-                // This refusal lasts, and shares its error code with those of a starting server.
-                let problem =
-                    error.to_string().contains("is not accepting connections").then(|| {
-                        "hot_standby is off; stop the server, and Tierce starts it correctly"
-                            .to_owned()
-                    });
-                Ok(StoreObservation {
-                    health: StoreHealth::Busy,
-                    problem,
-                    ..with_role(CopyRole::Unknown)
-                })
+                Ok(classify_refusal(server.lock_file().map(|lock| lock.status)))
             }
             Err(_) if server.lock_file().is_none() && server.is_marked_standby() => {
                 Ok(with_role(CopyRole::Starting))

@@ -11,6 +11,7 @@ use tierce_sys::fs::AtomicWrite;
 use crate::Postgresql;
 use crate::conf_file::{self, AUTO_CONF, Configuration, format_line};
 use crate::control::Limits;
+use crate::server::NO_TICKET;
 use crate::session::Session;
 
 const HEADER: &str = "# Tierce writes this file, and undoes changes to it.\n";
@@ -33,6 +34,8 @@ const FIXED_SETTINGS: [(&str, &str); 10] = [
 
 /// Without it, commits would wait for a lost standby for ever. Versions before 17 reject it.
 const ALLOW_ALTER_SYSTEM: &str = "allow_alter_system";
+
+const SYNCHRONOUS_STANDBYS: &str = "synchronous_standby_names";
 
 fn owned_names() -> impl Iterator<Item = &'static str> {
     FIXED_SETTINGS.into_iter().map(|(name, _)| name).chain(["wal_keep_size"])
@@ -65,6 +68,15 @@ impl Postgresql {
         Ok(all)
     }
 
+    /// Returns true if the files that Tierce writes make commits wait for a standby.
+    fn has_named_standbys(&self) -> bool {
+        let files = [self.server.directory.join(AUTO_CONF), self.settings_file()];
+        Configuration::read(&self.params.config_file, &self.server.directory).is_ok_and(|all| {
+            all.entry(SYNCHRONOUS_STANDBYS)
+                .is_some_and(|entry| !entry.value.is_empty() && files.contains(&entry.file))
+        })
+    }
+
     /// Writes Tierce's file, and sees to it that nothing overrides it. `session` is `None` if the
     /// server is stopped, which then forgets its upstream.
     pub(crate) async fn install_settings(&self, session: Option<&Session>) -> Result<()> {
@@ -78,6 +90,11 @@ impl Postgresql {
         text += &format_line("wal_keep_size", &format!("{}MB", self.params.wal_keep_bytes >> 20));
         let alter_system = (self.server.version() >= Some(17)).then_some(ALLOW_ALTER_SYSTEM);
         text.extend(alter_system.map(|name| format_line(name, "on")));
+        // `ALTER SYSTEM RESET ALL` uncovers this value. Commits then wait until the agent names the
+        // standby again, where PostgreSQL's default would acknowledge them without it.
+        if self.has_named_standbys() {
+            text += &format_line(SYNCHRONOUS_STANDBYS, NO_TICKET);
+        }
         text += &format_line("include_if_exists", &own_files[1].to_string_lossy());
         let mut has_changed = conf_file::edit(&own_files[0], |_| text.into_bytes()).await?;
 

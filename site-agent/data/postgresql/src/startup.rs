@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tierce_driver_api::tools::{run, wait_until};
 use tierce_driver_api::{Context as _, Result, bail, ensure};
+use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Postgresql;
@@ -27,6 +28,7 @@ const UPTIME_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_LOG_BYTES: u64 = 1 << 20;
 
 /// The files in which the server may log, each with its length at some moment.
+#[derive(Debug)]
 pub(crate) struct LogCursor(Vec<(PathBuf, u64)>);
 
 impl LogCursor {
@@ -39,6 +41,37 @@ impl LogCursor {
             find_fatal_error(&String::from_utf8_lossy(&bytes)).map(str::to_owned)
         };
         self.0.iter().find_map(read_error).unwrap_or_else(|| "see the log of PostgreSQL".to_owned())
+    }
+}
+
+/// Detects a standby that ends after `start` has returned, but before it has replayed its log.
+/// PostgreSQL is ready once it is consistent, so a record that it cannot apply fails no start.
+#[derive(Debug, Default)]
+pub(crate) struct CrashTracker {
+    /// The log since the last start, unless that start has reported an error itself.
+    start_log: Option<LogCursor>,
+    last_error: Option<String>,
+}
+
+impl CrashTracker {
+    /// Adds the reason for the last crash. It leaves the role alone, because safety rests on that.
+    pub(crate) fn annotate(&mut self, observation: &mut StoreObservation) {
+        if matches!(observation.role, CopyRole::Primary | CopyRole::Standby | CopyRole::Empty) {
+            *self = Self::default();
+        }
+        let Some(log) = &self.start_log else { return };
+        if observation.role == CopyRole::Stopped {
+            self.last_error = Some(log.last_error());
+        }
+        if let Some(error) = &self.last_error
+            && observation.problem.is_none()
+        {
+            observation.problem = Some(format!("PostgreSQL ended after a start: {error}"));
+            // A crashing server refuses clients too.
+            if observation.health == StoreHealth::Busy {
+                observation.health = StoreHealth::Unknown;
+            }
+        }
     }
 }
 
@@ -104,6 +137,7 @@ impl Postgresql {
         if server.is_running().await? {
             return Ok(());
         }
+        self.crash_tracker.borrow_mut().start_log = None;
         // A changed file belongs to a server that somebody else is starting.
         if old_lock.is_some() && old_lock == std::fs::read(&lock_file).ok() {
             // After a reboot, another process may have the number in this file.
@@ -128,13 +162,18 @@ impl Postgresql {
         let launched = self.launch().await;
         self.hold_limits(&Limits::new()).await?;
         launched?;
-        let is_ready = || server.lock_file().is_some_and(|l| l.status == PostmasterStatus::Ready);
+        let is_ready = || {
+            server.lock_file().is_some_and(|lock| {
+                matches!(lock.status, PostmasterStatus::Ready | PostmasterStatus::WarmStandby)
+            })
+        };
         wait_until(RECOVERY_WAIT, async || Ok(is_ready() || !server.is_running().await?)).await?;
         if !server.is_running().await? {
             // Debian's unit fails on such an error before the server has logged anything.
             let error = self.find_configuration_error().await;
             bail!("PostgreSQL does not start: {}", error.unwrap_or_else(|| log.last_error()));
         }
+        self.crash_tracker.borrow_mut().start_log = Some(log);
         Ok(())
     }
 
@@ -174,5 +213,31 @@ impl Postgresql {
     /// Returns the limits that the running server has above its configuration.
     pub(crate) async fn lowered_limits(&self, session: &Session) -> Result<Limits> {
         Ok(limits_above(&running_limits(session).await?, &self.operator_configuration()?.limits()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crash_is_reported_until_the_standby_has_replayed_its_log() {
+        use CopyRole::{Standby, Starting, Stopped, Unknown};
+        use StoreHealth::{Busy, Serving};
+        let mut tracker = CrashTracker { start_log: Some(LogCursor(Vec::new())), last_error: None };
+        for (role, health, expected) in [
+            (Starting, Serving, (Serving, false)),
+            (Stopped, Serving, (Serving, true)),
+            (Starting, Serving, (Serving, true)),
+            (Unknown, Busy, (StoreHealth::Unknown, true)),
+            (Standby, Serving, (Serving, false)),
+            (Unknown, Busy, (Busy, false)),
+            (Stopped, Serving, (Serving, false)),
+        ] {
+            let mut observation = StoreObservation { role, health, ..StoreObservation::default() };
+            tracker.annotate(&mut observation);
+            assert_eq!((observation.health, observation.problem.is_some()), expected, "{role:?}");
+            assert_eq!(observation.role, role);
+        }
     }
 }

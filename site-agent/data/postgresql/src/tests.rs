@@ -14,7 +14,7 @@ use crate::conf_file::{AUTO_CONF, Configuration, format_line, parse_line, parse_
 use crate::control::{ControlData, LockFile, limits_above};
 use crate::fork_segment::parse_last_fork;
 use crate::lsn::Lsn;
-use crate::observe::{ServerStatus, WalSender};
+use crate::observe::{ServerStatus, WalSender, classify_refusal};
 use crate::readiness::parse_rejection;
 use crate::session::parse_column;
 use crate::shutdown::ShutdownWork;
@@ -301,4 +301,16 @@ fn fuzzed_answers_cause_no_panic_and_survive_quoting() {
             assert_eq!((line.lines().count(), parse_line(&line)), (1, Some(("a".into(), text))));
         }
     });
+}
+
+#[test]
+fn refusal_blames_hot_standby_only_for_a_warm_standby() {
+    for (status, is_blamed) in
+        [("standby ", true), ("ready   ", false), ("starting", false), ("stopping", false)]
+    {
+        let lock =
+            LockFile::parse(&format!("7\n/data\n1\n5432\n/tmp\n*\n1 2\n{status}\n")).unwrap();
+        let problem = classify_refusal(Some(lock.status)).problem.unwrap_or_default();
+        assert_eq!(problem.contains("hot_standby"), is_blamed, "{status}");
+    }
 }

@@ -29,7 +29,7 @@
 //! For operators: docs/how-to/fencing.md.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod agents;
 mod core;

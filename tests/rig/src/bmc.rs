@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
-use nix::unistd::{Pid, mkfifo};
+use nix::unistd::{Pid, mkfifo, setsid};
 use tempfile::TempDir;
 use tierce_tests::wait::poll_until;
 
@@ -234,8 +234,11 @@ fn spawn_ipmi_sim(
         .stdout(log.try_clone()?)
         .stderr(log);
     network.enter_on_spawn(&mut simulator).map_err(std::io::Error::other)?;
-    // SAFETY: runs in the child between fork and exec; one system call.
+    // SAFETY: runs in the child between fork and exec; only system calls.
     unsafe {
+        // A real BMC has its own processor. Linux divides the CPU among sessions, so this keeps the
+        // simulator from competing with all daemons of the rig for one share.
+        simulator.pre_exec(|| Ok(setsid().map(drop)?));
         simulator.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));
     }
     simulator.spawn()

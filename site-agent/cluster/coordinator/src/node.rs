@@ -5,6 +5,7 @@ mod dampening;
 mod delivery;
 mod plan;
 mod requests;
+mod running_fencings;
 mod tickets;
 mod tie;
 
@@ -29,6 +30,7 @@ use crate::replica::{Replica, RingQuorumState};
 use agent::UnconfirmedResult;
 use plan::FencingPolicyState;
 use requests::PendingPush;
+use running_fencings::RunningFencing;
 
 #[derive(Debug)]
 pub struct NodeStartupState {
@@ -104,6 +106,8 @@ pub struct Node {
     /// When the waiting values of each dampened attribute are due, by the attribute's name.
     dampening_deadlines: BTreeMap<String, Duration>,
     fencing_policy: FencingPolicyState,
+    /// Keyed by call id.
+    running_fencings: BTreeMap<u64, RunningFencing>,
     tie: tie::TieState,
     ring_timing: tierce_ring::Timing,
     last_message_tag: u64,
@@ -147,6 +151,7 @@ impl Node {
             journal_write_ids_by_tag: BTreeMap::new(),
             unconfirmed_results: Vec::new(),
             fencing_policy: FencingPolicyState::new(stored.node_list, stored.vote_rules),
+            running_fencings: BTreeMap::new(),
             tie: tie::TieState::default(),
             default_cluster_name: stored.cluster_name,
             dampening_deadlines: BTreeMap::new(),
@@ -200,6 +205,7 @@ impl Node {
         let pull = self.next_lease_pull_at().into_iter().chain(self.leases.announce_at);
         let deferrals = self.operations_awaiting_lease.iter().map(|deferred| deferred.abandon_at);
         let controller = controller.into_iter().chain(self.next_dampening_deadline());
+        let controller = controller.chain(self.next_inherited_fencing_expiry());
         controller.chain(timed).chain(pull).chain(deferrals).min()
     }
 
@@ -297,6 +303,7 @@ impl Node {
             }
             Input::Tick => self.step_controller(clock, controller::Input::Tick),
         }
+        self.expire_running_fencings(clock);
         self.plan_if_due(clock);
         self.run_lease_timers(clock.monotonic);
         self.run_dampening_timers(clock.monotonic);
@@ -382,6 +389,7 @@ impl Node {
                 self.abandon_operation(call, &operation);
             }
             self.handle_new_ring();
+            self.announce_running_fencings(clock.monotonic);
             // Besides the departed nodes, report as lost every previous member that now joins
             // afresh. Such a node may have restarted too quickly to appear in `departed`, yet it
             // has forgotten the commands that it was running.
@@ -456,6 +464,7 @@ impl Node {
             self.replica.start_awaiting_snapshot();
             self.pending_effects.push_back(Effect::CancelOperations);
             self.running_operations.clear();
+            self.running_fencings.clear();
             return self.update_coordinator_role();
         }
         if up_to_date.first().is_some_and(|(id, _, _)| *id == self.id) && !joiners.is_empty() {
@@ -506,6 +515,7 @@ impl Node {
             self.controller = None;
             self.lost_tickets_of_requested_plan = None;
         } else if self.controller.is_none() {
+            self.inherit_running_fencings();
             // Derive the first call id from the ring's sequence number, which only grows. So this
             // controller does not reuse the call ids of an earlier one.
             self.controller = Some(Controller::new(

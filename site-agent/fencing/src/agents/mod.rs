@@ -122,6 +122,7 @@ fn base_invocation(dirs: &AgentDirs, program: PathBuf, command: &DeviceCommand) 
             .into(),
         stdin: String::new(),
         secrets: secrets.map(str::to_owned).collect(),
+        is_urgent: command.action != AgentAction::Monitor,
     }
 }
 

@@ -5,11 +5,13 @@
 //! switching power.
 
 use std::io;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
+use nix::unistd::Pid;
+use tierce_sys::priority::reduce_nice;
 use tierce_sys::process::{CaptureLimit, Interruption, ProgramRunner, Termination};
 
 use super::cassette::RecordedResponse;
@@ -25,6 +27,8 @@ pub(crate) struct Invocation {
     pub(crate) stdin: String,
     /// Masked in the output before it is recorded.
     pub(crate) secrets: Vec<String>,
+    /// True if a recovery may wait for the program.
+    pub(crate) is_urgent: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +63,19 @@ impl ProcessOutput {
     }
 }
 
+/// A Python agent needs about half a second of CPU time, which takes many seconds on a busy
+/// machine at normal priority.
+#[expect(unsafe_code, reason = "only `pre_exec` sets the priority before the program starts")]
+fn raise_priority_on_spawn(command: &mut Command) {
+    // SAFETY: runs in the child between fork and exec, and makes only system calls.
+    unsafe {
+        command.pre_exec(|| {
+            reduce_nice(Pid::this());
+            Ok(())
+        });
+    }
+}
+
 pub(crate) async fn run_invocation(
     invocation: Invocation,
     deadline: Instant,
@@ -66,6 +83,9 @@ pub(crate) async fn run_invocation(
 ) -> ProcessOutput {
     let mut command = Command::new(&invocation.program);
     command.args(invocation.arguments).env_clear().envs(invocation.environment).current_dir("/");
+    if invocation.is_urgent {
+        raise_priority_on_spawn(&mut command);
+    }
     let runner = ProgramRunner {
         wait_after_sigkill: KILLED_AGENT_EXIT_TIMEOUT,
         kills_group_on_exit: true,
@@ -114,6 +134,7 @@ mod tests {
             environment: vec![("PATH".to_owned(), "/usr/bin:/bin".to_owned())],
             stdin: input.to_owned(),
             secrets: Vec::new(),
+            is_urgent: false,
         }
     }
 
@@ -182,6 +203,19 @@ mod tests {
             (output.exit, output.stdout.len(), output.is_stdout_truncated),
             (ProcessExit::Cancelled, MAX_AGENT_STDOUT_BYTES, true)
         );
+    }
+
+    #[tokio::test]
+    async fn urgent_program_gets_a_higher_priority() {
+        let read_nice = async |script: &str, is_urgent: bool| {
+            let invocation = Invocation { is_urgent, ..shell_invocation(script, "") };
+            let output = run_invocation(invocation, deadline_in_ms(20_000), never_cancel()).await;
+            output.stdout.trim().parse::<i32>().unwrap()
+        };
+        let normal = read_nice("nice", false).await;
+        let is_allowed = read_nice("nice -n -40 nice", false).await < normal;
+        let expected = if is_allowed { normal.min(-10) } else { normal };
+        assert_eq!(read_nice("nice", true).await, expected);
     }
 
     #[tokio::test]

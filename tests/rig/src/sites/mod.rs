@@ -38,6 +38,9 @@ pub const ARBITRATOR_INDEX: usize = 2 * NODES_PER_SITE;
 const BMC_HOST_INDEX: usize = ARBITRATOR_INDEX + 1;
 
 /// Restarts the agent in a loop, like a service manager. Every boot after the first is delayed.
+///
+/// Linux divides the CPU among sessions, and each resource action has its own. Without `setsid`,
+/// the daemons and fence agents of all machines together would get the share of one such action.
 const BOOT_SCRIPT: &str = "cd \"$1\" || exit 1
 mkdir -p data; ln -sfn \"$1/data\" /run/data
 # Emulate the guard's sysrq reset: kill all processes, but do not reboot.
@@ -45,7 +48,9 @@ mkdir -p data; ln -sfn \"$1/data\" /run/data
 tail -f -s 0.05 /run/tierce/sysrq | ([ -n \"$(head -c 1)\" ] && \
     echo \"the guard resets this machine\" && kill -9 -1) >> node.log 2>&1 &
 [ -e booted ] && sleep \"$2\"; touch booted
-while :; do \"$0/tierce-agent\" run --config agent.toml; sleep 0.2; done >> agent.log 2>&1";
+while :; do
+    setsid \"$0/tierce-agent\" run --config agent.toml; sleep 0.2
+done >> agent.log 2>&1";
 
 /// The name of the symlink, in each machine's directory, to the binaries that the machine runs. An
 /// upgrade replaces the link.

@@ -46,6 +46,7 @@ impl Node {
                 ));
             }
         };
+        self.track_fencings(clock.monotonic, delivery.sender, &message);
         let ring = self.ring_quorum_state();
         let is_safe = ring.is_quorate && !delivery.is_transitional;
         let received = DeliveredMessage {

@@ -57,7 +57,8 @@ impl Node {
         if self.tie.is_pending {
             freeze_without_quorum(&mut doc);
         }
-        for node in self.controller.iter().flat_map(Controller::nodes_with_stale_fencing) {
+        let rejoined = self.controller.iter().flat_map(Controller::nodes_with_stale_fencing);
+        for node in rejoined.chain(self.inherited_fencing_targets()) {
             let standby = StatusChange::TransientAttribute {
                 node: node.to_owned(),
                 name: "standby".to_owned(),

@@ -284,6 +284,57 @@ fn node_that_rejoins_during_its_fencing_runs_nothing_until_that_has_ended() {
     }
 }
 
+/// Returns a site, its coordinator, and a rejoined node that the coordinator switches off in about
+/// 30 s. That node is the coordinator's successor if `is_successor` is set.
+fn site_with_slow_fencing(is_successor: bool) -> (SimSite, usize, usize) {
+    let mut site = SimSite::new(3, 6);
+    site.run_until_settled(20_000);
+    let coordinator = site.coordinator().unwrap();
+    let target = (0..3).filter(|i| *i != coordinator).nth(usize::from(!is_successor)).unwrap();
+    site.extra_fencing_delay_ms = 40_000;
+    site.set_partitioned(&[target], true);
+    site.run_for(5_000);
+    site.set_partitioned(&[target], false);
+    site.run_for(5_000);
+    site.extra_fencing_delay_ms = 0;
+    (site, coordinator, target)
+}
+
+/// Panics unless all six resources run.
+fn resource_hosts(site: &SimSite) -> Vec<usize> {
+    (1..=6).map(|n| site.resource_host(&format!("r{n}")).unwrap()).collect()
+}
+
+#[test]
+fn new_coordinator_avoids_target_of_running_fencing_until_result_or_timeout() {
+    for (is_successor, has_result) in [(false, true), (true, true), (true, false)] {
+        let (mut site, former, target) = site_with_slow_fencing(is_successor);
+        site.unfenceable_machines.insert(former);
+        site.set_partitioned(&[former], true);
+        site.run_for(8_000);
+        if !has_result {
+            site.power_off(former);
+            site.power_on(former);
+        }
+        site.set_partitioned(&[former], false);
+        site.run_for(10_000);
+        assert_ne!(site.coordinator(), Some(former));
+        assert_eq!(site.coordinator() == Some(target), is_successor);
+        assert!(!resource_hosts(&site).contains(&target), "{:#?}", site.log);
+
+        site.run_for(if has_result { 35_000 } else { 70_000 });
+        assert!(resource_hosts(&site).contains(&target), "{:#?}", site.log);
+    }
+}
+
+#[test]
+fn target_of_running_fencing_is_used_once_the_former_coordinator_is_fenced() {
+    let (mut site, former, target) = site_with_slow_fencing(false);
+    site.power_off(former);
+    site.run_for(20_000);
+    assert!(resource_hosts(&site).contains(&target), "{:#?}", site.log);
+}
+
 #[test]
 fn resource_left_running_starts_elsewhere_only_when_its_node_is_confirmed_off() {
     let mut site = SimSite::new(3, 1);

@@ -1,0 +1,121 @@
+//! Tracks running fencings on every node, because a fencing can outlast its coordinator's role.
+//! The next coordinator keeps resources off the target, which may still lose its power.
+//!
+//! The CIB's fencing history alone cannot tell what runs: it survives a restart of the site, and
+//! joining nodes add the entries of their own partition.
+
+use std::time::Duration;
+
+use tierce_ring::{Guarantee, NodeId};
+use tierce_scheduler::history::StatusChange;
+
+use super::Node;
+use crate::io::{ClockReading, FENCING_PENDING_SUFFIX};
+use crate::limits::RUNNING_FENCING_TIMEOUT;
+use crate::message::Message;
+use crate::replica::fencing_history;
+
+#[derive(Debug)]
+pub(super) struct RunningFencing {
+    history_entry: StatusChange,
+    expires_at: Duration,
+    /// True if an earlier coordinator began it. The controller tracks its own fencings.
+    is_inherited: bool,
+}
+
+fn entry_attribute<'a>(change: &'a StatusChange, name: &str) -> Option<&'a str> {
+    let StatusChange::FencingHistoryEntry(attributes) = change else { return None };
+    attributes.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+}
+
+fn entry_call_id(change: &StatusChange) -> Option<u64> {
+    entry_attribute(change, "call")?.parse().ok()
+}
+
+fn is_pending_entry(change: &StatusChange) -> bool {
+    entry_attribute(change, "result").is_some_and(|text| text.ends_with(FENCING_PENDING_SUFFIX))
+}
+
+impl Node {
+    pub(super) fn track_fencings(&mut self, now: Duration, sender: NodeId, message: &Message) {
+        if let Message::CommandResult { call, .. } = message {
+            return self.end_fencings(now, |entry| entry_call_id(entry) == Some(*call));
+        }
+        let Message::Status(changes) = message else { return };
+        for change in changes {
+            if let StatusChange::Fenced { node } = change {
+                self.end_fencings(now, |entry| entry_attribute(entry, "by") == Some(node.as_str()));
+            } else if self.coordinator_id == Some(sender)
+                && is_pending_entry(change)
+                && let Some(call) = entry_call_id(change)
+            {
+                self.running_fencings.entry(call).or_insert_with(|| RunningFencing {
+                    history_entry: change.clone(),
+                    expires_at: now + RUNNING_FENCING_TIMEOUT,
+                    is_inherited: false,
+                });
+            }
+        }
+    }
+
+    fn end_fencings(&mut self, now: Duration, has_ended: impl Fn(&StatusChange) -> bool) {
+        // The ring needs this long to notice that the target has just lost its power.
+        let noticed_at = now + self.ring_timing.max_reformation_time();
+        for fencing in self.running_fencings.values_mut() {
+            if has_ended(&fencing.history_entry) {
+                let ends_at = if fencing.is_inherited { noticed_at } else { now };
+                fencing.expires_at = fencing.expires_at.min(ends_at);
+            }
+        }
+    }
+
+    /// Tells joining nodes about the running fencings. The replicas skip the repeated entries.
+    pub(super) fn announce_running_fencings(&mut self, now: Duration) {
+        if self.controller.is_none() || self.joining_node_ids.is_empty() {
+            return;
+        }
+        // A fencing that has ended expires before this time.
+        let noticed_at = now + self.ring_timing.max_reformation_time();
+        let running = self.running_fencings.values().filter(|f| noticed_at < f.expires_at);
+        let entries: Vec<_> = running.map(|fencing| fencing.history_entry.clone()).collect();
+        if !entries.is_empty() {
+            self.submit_to_ring(&Message::Status(entries), Guarantee::Agreed);
+        }
+    }
+
+    pub(super) fn inherit_running_fencings(&mut self) {
+        // An announcement may have been delivered after the result of its fencing.
+        for (_, entry) in fencing_history(self.replica.cib()) {
+            if let Some(call) = entry_call_id(&entry).filter(|_| !is_pending_entry(&entry)) {
+                self.running_fencings.remove(&call);
+            }
+        }
+        for fencing in self.running_fencings.values_mut() {
+            fencing.is_inherited = true;
+        }
+    }
+
+    fn inherited_fencings(&self) -> impl Iterator<Item = &RunningFencing> {
+        self.running_fencings.values().filter(|fencing| fencing.is_inherited)
+    }
+
+    /// The ring members that an earlier coordinator may still switch off.
+    pub(super) fn inherited_fencing_targets(&self) -> impl Iterator<Item = &str> {
+        self.inherited_fencings()
+            .filter_map(|fencing| entry_attribute(&fencing.history_entry, "node"))
+            .filter(move |target| self.member_names().values().any(|name| name == *target))
+    }
+
+    pub(super) fn next_inherited_fencing_expiry(&self) -> Option<Duration> {
+        self.inherited_fencings().map(|fencing| fencing.expires_at).min()
+    }
+
+    pub(super) fn expire_running_fencings(&mut self, clock: ClockReading) {
+        let target_count = self.inherited_fencing_targets().count();
+        self.running_fencings.retain(|_, fencing| clock.monotonic < fencing.expires_at);
+        // An absent target changes no plan, so it must not interrupt the recovery.
+        if self.inherited_fencing_targets().count() < target_count {
+            self.request_replan(clock, "an earlier coordinator's fencing has ended".to_owned());
+        }
+    }
+}

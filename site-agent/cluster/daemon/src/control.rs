@@ -261,9 +261,10 @@ async fn cib_xml_if_changed(
     handle: &NodeHandle,
     version: Option<String>,
 ) -> Result<Option<String>, NodeError> {
-    Ok(query_node(handle, |reply| NodeCommand::GetCibIfChanged(version, reply))
-        .await?
-        .map(|cib| cib.to_xml()))
+    let changed = query_node(handle, |reply| NodeCommand::GetCibIfChanged(version, reply)).await?;
+    let Some(cib) = changed else { return Ok(None) };
+    // A large CIB must not block this thread, which also forwards lease renewals.
+    tokio::task::spawn_blocking(move || Some(cib.to_xml())).await.map_err(|_| NodeError::TaskExited)
 }
 
 async fn observe_tickets(

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::values::INFINITY;
+use tierce_cib::views::orphans::former_stop_timeout_ms;
 use tierce_cib::views::teardown::{
     DEFAULT_SERVICE_TIMEOUT, TIMEOUT_NODE_ATTRIBUTE_PREFIX, defaults_to_service_timeout,
 };
@@ -247,8 +248,15 @@ impl Transition<'_> {
         }
     }
 
-    fn action_timeout_ms(&self, action: &Action<'_>) -> u64 {
+    pub(crate) fn action_timeout_ms(&self, action: &Action<'_>) -> u64 {
         let Some(rsc) = action.rsc else { return 20_000 };
+        let history = self.rscs[rsc].history.iter();
+        if action.task == Task::Stop
+            && self.status[rsc].removed
+            && let Some(timeout) = history.filter_map(|(_, xml)| former_stop_timeout_ms(*xml)).max()
+        {
+            return timeout;
+        }
         let options = self.effective_op_options(rsc, action.task.as_str(), action.interval_ms);
         if options.has_explicit_timeout
             || !matches!(action.task, Task::Start | Task::Stop)

@@ -5,8 +5,10 @@
 //! a ticket is lost" in docs/explanation/scheduler.md.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tierce_cib::views::orphans::ran_under_ticket;
 
 use crate::action::Task;
 use crate::actions::Transition;
@@ -68,6 +70,36 @@ impl Plan<'_> {
             }
         }
         release
+    }
+
+    /// True if a deleted resource still runs under `ticket`.
+    pub fn has_active_orphan(&self, ticket: &str) -> bool {
+        !self.transition.active_orphans_of_ticket(ticket).is_empty()
+    }
+
+    /// Returns how long the stops of the deleted resources that still run under `ticket` may take.
+    /// The timeouts add up, because a limit on concurrent actions may serialize the stops.
+    pub fn orphan_stop_timeout(&self, ticket: &str) -> Duration {
+        let transition = &self.transition;
+        let mut total = Duration::ZERO;
+        for orphan in transition.active_orphans_of_ticket(ticket) {
+            let nodes = transition.rscs[orphan].running_on.iter();
+            let stops = nodes.filter_map(|n| transition.find_action(orphan, Task::Stop, Some(*n)));
+            let timeouts = stops.map(|ix| transition.action_timeout_ms(&transition.actions[ix]));
+            total += Duration::from_millis(timeouts.max().unwrap_or(0));
+        }
+        total
+    }
+
+    /// Returns the history ids of the deleted resources that are active on `node`.
+    pub fn active_orphans_on(&self, node: &str) -> BTreeSet<String> {
+        let transition = &self.transition;
+        let node = transition.nodes.keys().find(|n| transition.nodes[*n].name == node);
+        let orphans = transition.rscs.keys().filter(|rsc| transition.status[*rsc].removed);
+        orphans
+            .filter(|rsc| node.is_some_and(|n| transition.rscs[*rsc].running_on.contains(&n)))
+            .map(|rsc| transition.resource_id_in_history(rsc, node))
+            .collect()
     }
 
     /// Considers only active resources that need `ticket`. Resources in maintenance count as
@@ -160,6 +192,8 @@ pub(crate) enum NoStopReason<'t> {
     Blocked,
     #[error("it is not managed")]
     Unmanaged,
+    #[error("it was deleted, but stop-removed-resources (stop-orphan-resources) is false")]
+    OrphanLeftRunning,
     /// The action is required but cannot run. Holds the recorded reason, if any.
     #[error("it can not be stopped: {}", .0.unwrap_or("its node can not be reached"))]
     Unrunnable(Option<&'t str>),
@@ -198,7 +232,18 @@ impl Transition<'_> {
                     .filter(|n| !named.contains(n)),
             );
         }
+        dependents.extend(self.active_orphans_of_ticket(ticket).into_iter().map(|o| (o, false)));
         dependents
+    }
+
+    fn active_orphans_of_ticket(&self, ticket: &str) -> Vec<RscIx> {
+        let is_match = |rsc: &RscIx| {
+            let resource = &self.rscs[*rsc];
+            self.status[*rsc].removed
+                && !resource.running_on.is_empty()
+                && resource.history.iter().any(|(_, xml)| ran_under_ticket(*xml, ticket))
+        };
+        self.rscs.keys().filter(is_match).collect()
     }
 
     /// A resource without history on `node` may still be active there, because a cleanup deletes
@@ -242,6 +287,8 @@ impl Transition<'_> {
         let required = action.filter(|ix| !self.actions[*ix].optional);
         Err(if resource.stop_failed && self.status[rsc].blocked {
             NoStopReason::StopFailed
+        } else if self.status[rsc].removed && !self.options.stop_removed_resources {
+            NoStopReason::OrphanLeftRunning
         } else if resource.maintenance || self.nodes[node].maintenance {
             NoStopReason::Maintenance
         } else if self.status[rsc].blocked {

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use tierce_cib::time::Moment;
+use tierce_cib::views::orphans::annotate_orphans;
 use tierce_cib::xml::Document;
 use tierce_scheduler::simulate::{self, SimulationRequest};
 use tierce_scheduler::{Job, JobKind, Plan, PreparedCluster, ReleasePlan, Step, Task, schedule};
@@ -172,6 +173,50 @@ fn release_step_descriptions(steps: &[Step], release: &ReleasePlan) -> Vec<Strin
 
 fn unstopped_resources_with_reasons(release: &ReleasePlan) -> Vec<(&str, &str)> {
     release.remaining_resources.iter().map(|r| (r.resource.as_str(), r.reason.as_str())).collect()
+}
+
+/// Deletes `a`, `b`, `other` and all constraints. The stop timeout was 300 s before that.
+fn cib_after_deletion(site: &SiteFixture) -> Document {
+    let defaults = "<op_defaults><meta_attributes id='d'>
+<nvpair id='dt' name='timeout' value='300s'/></meta_attributes></op_defaults></configuration>";
+    let old = site.cib_xml(true).replace("</configuration>", defaults);
+    let old = Document::parse(old).expect("it is XML");
+    let mut new = Document::parse(site.cib_xml(false)).expect("it is XML");
+    let deleted = new
+        .root()
+        .descendants()
+        .filter(|e| e.name().starts_with("rsc_") || e.name() == "primitive" && e.id() != Some("f"));
+    for element in deleted.map(tierce_cib::xml::Element::node_id).collect::<Vec<_>>() {
+        new.remove(element);
+    }
+    annotate_orphans(&old, &mut new);
+    new
+}
+
+#[test]
+fn release_waits_only_for_active_orphans_of_its_ticket() {
+    let site = SiteFixture::new().with_history_entry("b", "stop", 0, 0);
+    for site in [site.clone(), site.with_history_entry("a", "stop", 193, -1)] {
+        let mut doc = cib_after_deletion(&site);
+        let plan = schedule(&mut doc, fixed_time()).unwrap();
+        let release = plan.release_plan("T");
+        assert_eq!(release_step_descriptions(&plan.steps(), &release), ["stop a on n1"]);
+        assert_eq!(plan.orphan_stop_timeout("T").as_secs(), 300);
+        assert_eq!(plan.release_plan("U"), ReleasePlan::default());
+        assert_eq!(Vec::from_iter(plan.active_orphans_on("n1")), ["a", "other"]);
+        assert!(plan.active_orphans_on("n2").is_empty());
+    }
+}
+
+#[test]
+fn release_names_orphans_that_are_left_running() {
+    let site = SiteFixture::new().with_option("stop-orphan-resources", "false");
+    let mut doc = cib_after_deletion(&site);
+    let plan = schedule(&mut doc, fixed_time()).unwrap();
+    let reason = "it was deleted, but stop-removed-resources (stop-orphan-resources) is false";
+    let release = plan.release_plan("T");
+    assert_eq!(unstopped_resources_with_reasons(&release), [("a", reason), ("b", reason)]);
+    assert!(plan.has_active_unmanaged_resource("T"));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 pub mod constraints;
 pub mod options;
+pub mod orphans;
 pub mod resources;
 pub mod teardown;
 pub mod ticket_deps;

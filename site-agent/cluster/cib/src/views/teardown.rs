@@ -70,17 +70,8 @@ pub fn ticket_teardowns_with_step_times<'a>(
     step_time: impl Fn(&str, &str, Option<Duration>) -> Duration,
 ) -> BTreeMap<&'a str, TicketTeardown<'a>> {
     let ids = IdIndex::new(doc);
-    let mut graph = TeardownGraph {
-        doc,
-        ids: &ids,
-        leaf_resources_by_id: BTreeMap::new(),
-        configured_timeouts: BTreeMap::new(),
-        successors: BTreeMap::new(),
-    };
     let top_level = top_level_resources(doc, &ids);
-    for top in &top_level {
-        graph.add_resource(*top, false, &mut Vec::new());
-    }
+    let mut graph = TeardownGraph::new(doc, &ids, &top_level);
     for constraint in parse_constraints(doc, &ids) {
         if let ConstraintSpec::Order { operands, .. } = &constraint.spec {
             let symmetrical =
@@ -127,6 +118,15 @@ pub fn ticket_teardowns_with_step_times<'a>(
     steps.into_iter().map(|(ticket, found)| (ticket, teardown(ticket, found))).collect()
 }
 
+/// Omits the resources that have no stop timeout in the configuration.
+pub(super) fn configured_stop_timeouts(doc: &Document) -> BTreeMap<&str, Duration> {
+    let ids = IdIndex::new(doc);
+    let graph = TeardownGraph::new(doc, &ids, &top_level_resources(doc, &ids));
+    let steps = graph.configured_timeouts.into_iter();
+    let stops = steps.filter(|((_, action), _)| *action == TeardownAction::Stop);
+    stops.filter_map(|((id, _), timeout)| Some((id, timeout?))).collect()
+}
+
 struct TeardownGraph<'i, 'a> {
     doc: &'a Document,
     ids: &'i IdIndex<'a>,
@@ -138,7 +138,21 @@ struct TeardownGraph<'i, 'a> {
     successors: BTreeMap<TeardownStep<'a>, BTreeSet<TeardownStep<'a>>>,
 }
 
-impl<'a> TeardownGraph<'_, 'a> {
+impl<'i, 'a> TeardownGraph<'i, 'a> {
+    fn new(doc: &'a Document, ids: &'i IdIndex<'a>, top_level: &[Resource<'a>]) -> Self {
+        let mut graph = Self {
+            doc,
+            ids,
+            leaf_resources_by_id: BTreeMap::new(),
+            configured_timeouts: BTreeMap::new(),
+            successors: BTreeMap::new(),
+        };
+        for top in top_level {
+            graph.add_resource(*top, false, &mut Vec::new());
+        }
+        graph
+    }
+
     fn add_resource(
         &mut self,
         resource: Resource<'a>,

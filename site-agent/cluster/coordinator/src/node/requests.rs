@@ -1,8 +1,9 @@
 //! Validates and submits requests that change the CIB or discard the journal.
 
-use tierce_cib::patch::{apply, diff};
+use tierce_cib::patch::{DiffError, apply, diff};
 use tierce_cib::time::Moment;
 use tierce_cib::version::{ChangeScope, Version};
+use tierce_cib::views::orphans::annotate_orphans;
 use tierce_cib::xml::Document;
 use tierce_ring::Guarantee;
 use tierce_scheduler::history::StatusChange;
@@ -45,6 +46,16 @@ fn quorum_flag_and_status_xml(doc: &Document) -> (Option<&str>, Vec<String>) {
     (doc.root().attr("have-quorum"), status.collect())
 }
 
+/// Returns the patchset from `live` to `new` with its orphans annotated, or `None` if no annotation
+/// changes. The patch carries the annotations, so that nodes of older releases get the same digest.
+fn patchset_with_orphans(live: &Document, mut new: Document) -> Result<Option<String>, DiffError> {
+    annotate_orphans(live, &mut new);
+    if quorum_flag_and_status_xml(&new) == quorum_flag_and_status_xml(live) {
+        return Ok(None);
+    }
+    Ok(Some(diff(live, &new)?.to_xml()))
+}
+
 impl Node {
     fn require_cib_and_quorum(&self) -> Result<(), ChangeError> {
         match &self.ring_view {
@@ -71,8 +82,9 @@ impl Node {
         {
             return self.respond(request_id, Err(ChangeError::PatchTouchesStatus));
         }
-        let consequences =
-            changed.map(|new| consequences_blocking_patch(live, &new, &self.effective_node_list()));
+        let consequences = changed
+            .as_ref()
+            .map(|new| consequences_blocking_patch(live, new, &self.effective_node_list()));
         // A patch that does not apply here is still submitted. It is rejected on delivery, and the
         // requester then gets the exact reason.
         if let Err(error) = self
@@ -81,6 +93,10 @@ impl Node {
         {
             return self.respond(request_id, Err(error));
         }
+        let patchset = match changed.map_or(Ok(None), |new| patchset_with_orphans(live, new)) {
+            Ok(annotated) => annotated.unwrap_or(patchset),
+            Err(e) => return self.respond(request_id, Err(ChangeError::DiffFailed(e.to_string()))),
+        };
         let tag = self.submit_to_ring(&Message::Patch(patchset), Guarantee::Safe);
         self.request_ids_by_tag.insert(tag, request_id);
     }
@@ -119,6 +135,7 @@ impl Node {
         }
         let mut new = with_replaced_configuration(live, &push.new_cib, &self.effective_node_list());
         version.bumped(ChangeScope::Configuration).write_to(&mut new);
+        annotate_orphans(live, &mut new);
         let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         Ok((epochs, patch.to_xml()))
     }
@@ -186,5 +203,43 @@ impl Node {
         }
         let tag = self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
         self.request_ids_by_tag.insert(tag, request_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_cib::views::orphans::ran_under_ticket;
+
+    use super::*;
+
+    #[test]
+    fn patch_carries_orphan_annotations_and_their_removal() {
+        let cib = |configuration: &str| {
+            Document::parse(format!(
+                "<cib admin_epoch='0' epoch='1' num_updates='0'>\
+                 <configuration>{configuration}</configuration>\
+                 <status><node_state id='1'><lrm_resource id='a'/></node_state></status></cib>"
+            ))
+            .unwrap()
+        };
+        let patched = |live: &Document, new: Document| {
+            let patchset = patchset_with_orphans(live, new).unwrap().unwrap();
+            apply(live, &Document::parse(patchset).unwrap()).unwrap()
+        };
+        let has_orphan =
+            |doc: &Document| doc.root().descendants().any(|e| ran_under_ticket(e, "T"));
+        let live = cib("<resources><primitive id='a' class='lsb' type='x'/></resources>\
+            <constraints><rsc_ticket id='c' rsc='a' ticket='T'/></constraints>");
+        assert_eq!(patchset_with_orphans(&live, live.clone()), Ok(None));
+
+        let deleted = patched(&live, cib(""));
+        assert!(has_orphan(&deleted));
+
+        let mut restored = deleted.clone();
+        let configuration = restored.root().child("configuration").unwrap().node_id();
+        for section in live.root().child("configuration").unwrap().children() {
+            restored.insert_copy(configuration, None, section);
+        }
+        assert!(!has_orphan(&patched(&deleted, restored)));
     }
 }

@@ -22,10 +22,7 @@ use tierce_scheduler::history::{self, StatusChange};
 
 use self::tickets::ServiceState;
 use crate::findings::{self, ClusterManager};
-use crate::inventory::{
-    is_stop_by_lease_end_guaranteed, planned_stop_timeouts_by_ticket,
-    resource_inventories_by_ticket,
-};
+use crate::inventory::{is_stop_by_lease_end_guaranteed, resource_inventories_by_ticket};
 use crate::repairs::{self, RepairEvent};
 
 /// The state of a site's cluster at one moment.
@@ -96,12 +93,9 @@ pub(crate) fn observe_site(
     let mut tickets = tickets::service_states_at_tierce_site(&mut doc.clone(), tickets, now)?;
     let inventories = resource_inventories_by_ticket(&doc, ClusterManager::Tierce);
     for (name, state) in &mut tickets {
-        state.is_stop_guaranteed = inventories
+        state.is_stop_guaranteed &= inventories
             .get(name)
             .is_some_and(|inventory| is_stop_by_lease_end_guaranteed(&doc, inventory));
-    }
-    for (ticket, timeout) in planned_stop_timeouts_by_ticket(&doc) {
-        tickets.entry(ticket).and_modify(|state| state.stop_timeout = timeout);
     }
     let ungranted = tickets.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
     let ungranted: Vec<String> = ungranted.map(|(name, _)| name.clone()).collect();

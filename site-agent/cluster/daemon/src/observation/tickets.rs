@@ -15,6 +15,7 @@ use tierce_cib::views::ticket_deps::resources_with_meta_attribute;
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::{BuiltinScoreRule, Error, Plan, ResourceExplanation, ScoreSource, schedule};
 
+use crate::inventory::planned_stop_timeouts_by_ticket;
 use down_reason::DownReason;
 
 /// The state of one ticket and its dependent resources in the local cluster.
@@ -101,11 +102,16 @@ pub(super) fn service_states_at_tierce_site(
     tickets: &[String],
     now: Moment,
 ) -> Result<BTreeMap<String, ServiceState>, Error> {
-    let (_, states) = compute_plan_and_service_states(doc, tickets, now)?;
-    Ok(states
-        .into_iter()
-        .map(|(ticket, state)| (ticket, ServiceState { may_run_locally: true, ..state }))
-        .collect())
+    let timeouts = planned_stop_timeouts_by_ticket(doc);
+    let (plan, states) = compute_plan_and_service_states(doc, tickets, now)?;
+    let states = states.into_iter().map(|(ticket, state)| {
+        let stop_timeout =
+            timeouts.get(&ticket).copied().unwrap_or_default() + plan.orphan_stop_timeout(&ticket);
+        // An orphan's containment is unknown. `observe_site` checks the configured resources.
+        let is_stop_guaranteed = !plan.has_active_orphan(&ticket);
+        (ticket, ServiceState { may_run_locally: true, is_stop_guaranteed, stop_timeout, ..state })
+    });
+    Ok(states.collect())
 }
 
 /// Runs the scheduler, and returns its plan and the state of each of `tickets`, in order. Leaves

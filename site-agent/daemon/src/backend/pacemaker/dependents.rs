@@ -20,7 +20,7 @@ use tierce_reconciler::{
     DropInRepairTarget, GateRepairTarget, ReconcileReport, Reconciler, RepairTarget,
 };
 use tierce_remedy::Tierce;
-use tierce_scheduler::{PreparedCluster, StopOperation};
+use tierce_scheduler::{PreparedCluster, StopOperation, schedule};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -137,11 +137,19 @@ impl DependentResourceTracker {
                 executor.permit_unit_start(record)?;
             }
         }
-        for old in store.list().0 {
+        let mut obsolete = store.list().0;
+        obsolete.retain(|old| !records.iter().any(|new| is_same_resource_and_role(new, old)));
+        if !obsolete.is_empty() {
+            // A deleted resource stays under its tickets until Pacemaker has stopped it.
+            let plan = schedule(doc, current_moment()?).map_err(BackendError::invalid_cib)?;
+            let orphans = plan.active_orphans_on(node);
+            obsolete.retain(|old| !orphans.contains(&old.id));
+        }
+        for old in obsolete {
             // Keep the record of a unit that was deleted from the CIB. `UnitSupervisor` removes it
             // once the unit has stopped.
             let is_deleted = executor.is_systemd_unit(&old) && !configured.contains_key(&old.id);
-            if !is_deleted && !records.iter().any(|new| is_same_resource_and_role(new, &old)) {
+            if !is_deleted {
                 executor.adopt_resource(&ResourceRecord { tickets: Vec::new(), ..old.clone() })?;
                 store.remove(&old.id, old.promoted);
             }

@@ -121,15 +121,21 @@ pub(super) async fn stop_dependents(
     let (mut is_listed, mut is_idle) = (!records.is_empty(), false);
     let may_wait = || lease_stop_at >= give_up_at && is_pacemaker_running();
     while withdrawn.is_some() && Instant::now() < pacemaker_deadline {
-        let stops = match local_stop_operations(ticket, pacemaker_deadline).await {
-            Ok(stops) => stops,
+        let (stops, orphans) = match local_stop_operations(ticket, pacemaker_deadline).await {
+            Ok(listing) => listing,
             Err(error) if may_wait() => return Err(error),
             Err(_) => break,
         };
         (is_listed, is_idle) = (true, !stops.iter().any(|operation| operation.active));
-        // Keep the records of units that were deleted from the CIB, because they may still run.
+        // Keep the records of resources that were deleted from the CIB and may still run.
         let listed = to_resource_records(&BTreeMap::from([(ticket.to_owned(), stops)]));
-        records.retain(|old| is_unit(old) && listed.iter().all(|new| new.id != old.id));
+        records.retain(|old| {
+            (is_unit(old) || orphans.contains(&old.id)) && listed.iter().all(|new| new.id != old.id)
+        });
+        // A deleted unit needs no wait, because it is always stopped directly below.
+        for orphan in records.iter_mut().filter(|old| !is_unit(old)) {
+            (orphan.active, is_idle) = (true, false);
+        }
         records.extend(listed);
         unreadable.clear();
         if is_idle || Instant::now() + CLUSTER_POLL_INTERVAL > pacemaker_deadline {

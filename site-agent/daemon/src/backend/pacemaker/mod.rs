@@ -15,6 +15,7 @@ mod dependents;
 pub(crate) mod followers;
 mod local_node;
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -153,7 +154,7 @@ impl SiteBackend for PacemakerBackend {
             .await
         } else if local_node::are_dependents_allowed(name, deadline).await? {
             Ok(ResourceActivity::Allowed)
-        } else if local_stop_operations(name, deadline).await?.iter().any(|stop| stop.active) {
+        } else if local_stop_operations(name, deadline).await?.0.iter().any(|stop| stop.active) {
             Ok(ResourceActivity::Lingering)
         } else {
             Ok(ResourceActivity::Stopped)
@@ -445,16 +446,16 @@ async fn query_service_state(name: &str, deadline: Instant) -> Result<ServiceSta
     Ok(found.into_values().next().unwrap_or_default().0)
 }
 
-/// Lists all dependents of the ticket on this node, including inactive ones.
+/// Lists all dependents of the ticket on this node, including inactive ones. Also returns the ids
+/// of all deleted resources that are active on this node.
 async fn local_stop_operations(
     name: &str,
     deadline: Instant,
-) -> Result<Vec<StopOperation>, BackendError> {
+) -> Result<(Vec<StopOperation>, BTreeSet<String>), BackendError> {
     let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
     with_cib(deadline, move |doc| {
-        Ok(schedule(doc, current_moment()?)
-            .map_err(BackendError::invalid_cib)?
-            .stop_operations(&name, &node))
+        let plan = schedule(doc, current_moment()?).map_err(BackendError::invalid_cib)?;
+        Ok((plan.stop_operations(&name, &node), plan.active_orphans_on(&node)))
     })
     .await
 }

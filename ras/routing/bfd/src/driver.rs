@@ -48,6 +48,7 @@ enum DesiredState {
 /// A running session. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct BfdSessionHandle {
+    local_ip: IpAddr,
     desired_state: watch::Sender<DesiredState>,
     status: watch::Receiver<SessionStatus>,
     task: JoinHandle<()>,
@@ -65,6 +66,7 @@ impl BfdSession {
         let seed = RandomState::new().hash_one(config.peer);
         let session = Self::new(config, seed, now)?;
         let sockets = SessionSockets::open(&config, seed)?;
+        let local_ip = sockets.local_ip;
         let (desired_tx, desired_rx) = watch::channel(DesiredState::Up);
         let (status_tx, status) = watch::channel(session.status());
         let driver = SessionDriver {
@@ -74,11 +76,21 @@ impl BfdSession {
             desired_state: desired_rx,
             status_tx,
         };
-        Ok(BfdSessionHandle { desired_state: desired_tx, status, task: tokio::spawn(driver.run()) })
+        Ok(BfdSessionHandle {
+            local_ip,
+            desired_state: desired_tx,
+            status,
+            task: tokio::spawn(driver.run()),
+        })
     }
 }
 
 impl BfdSessionHandle {
+    /// Returns the source address, which is fixed for the life of the session.
+    pub fn local_ip(&self) -> IpAddr {
+        self.local_ip
+    }
+
     pub fn watch_status(&self) -> watch::Receiver<SessionStatus> {
         self.status.clone()
     }
@@ -208,6 +220,7 @@ impl SessionDriver {
 struct SessionSockets {
     receiver: UdpSocket,
     sender: Socket,
+    local_ip: IpAddr,
     peer: SocketAddr,
     _peer_lock: UnixDatagram,
 }
@@ -239,7 +252,7 @@ impl SessionSockets {
             other => other.map_err(socket_error)?,
         };
         let sender = open_sender(source, peer, seed).map_err(socket_error)?;
-        Ok(Self { receiver, sender, peer, _peer_lock: peer_lock })
+        Ok(Self { receiver, sender, local_ip: source, peer, _peer_lock: peer_lock })
     }
 
     /// Returns a datagram's length and its remaining TTL.

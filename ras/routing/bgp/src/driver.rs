@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::time::Instant;
 
 use ipnet::IpNet;
-use tierce_bfd::BfdConfig;
+use tierce_bfd::{BfdConfig, DiagnosticCode, SessionState};
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::sleep_until;
@@ -19,7 +19,7 @@ use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
 use crate::connection::{BgpConnection, ConnectionEvent};
 use crate::error::BgpError;
-use crate::limits::{COMMAND_QUEUE_CAPACITY, MAX_RECORDED_ANOMALIES};
+use crate::limits::{BFD_DOWN_GRACE, COMMAND_QUEUE_CAPACITY, MAX_RECORDED_ANOMALIES};
 use crate::med::{BgpTerm, Med};
 use crate::offer::RouteOffer;
 use crate::session::{DownReason, NegotiatedParams};
@@ -44,6 +44,19 @@ pub struct SpeakerStatus {
     pub anomalies: Vec<Anomaly>,
     /// `None` if BFD is not configured or has not started.
     pub bfd: Option<tierce_bfd::SessionStatus>,
+}
+
+impl SpeakerStatus {
+    /// Returns `Anomaly::BfdDown` once BGP has been up without BFD for [`BFD_DOWN_GRACE`]. BFD that
+    /// this site has taken down on purpose does not count.
+    pub fn bfd_down_anomaly(&self, now: Instant) -> Option<Anomaly> {
+        let bfd = self.bfd.as_ref()?;
+        let is_overdue = self.state == SpeakerState::Established
+            && bfd.state != SessionState::Up
+            && bfd.diagnostic != DiagnosticCode::PATH_DOWN
+            && now >= self.state_since.max(bfd.state_since) + BFD_DOWN_GRACE;
+        is_overdue.then(|| Anomaly::BfdDown { anomalies: bfd.anomalies.clone() })
+    }
 }
 
 /// A running speaker. Dropping its last handle shuts it down cleanly.
@@ -233,6 +246,7 @@ struct BfdMonitor {
     session: tierce_bfd::BfdSessionHandle,
     status: watch::Receiver<tierce_bfd::SessionStatus>,
     last_loss_count: u64,
+    is_held_down: bool,
 }
 
 impl Drop for BfdMonitor {
@@ -313,12 +327,16 @@ impl SpeakerDriver {
     }
 
     fn handle_command(&mut self, now: Instant, command: &SpeakerCommand) {
-        if let Some(bfd) = &self.bfd {
+        if let Some(bfd) = &mut self.bfd {
             match command {
                 SpeakerCommand::Announce { .. } | SpeakerCommand::AnnounceStandby { .. } => {
+                    bfd.is_held_down = false;
                     bfd.session.set_path_up();
                 }
-                SpeakerCommand::PathDown => bfd.session.set_path_down(),
+                SpeakerCommand::PathDown => {
+                    bfd.is_held_down = true;
+                    bfd.session.set_path_down();
+                }
                 _ => {}
             }
         }
@@ -391,15 +409,28 @@ impl SpeakerDriver {
 
     /// Starts BFD if it is configured and not running yet. This is called on every connection
     /// attempt, because at boot the local address may not exist at first.
-    fn ensure_bfd_started(&mut self) -> Option<Anomaly> {
-        let config = self.config.bfd.as_ref().filter(|_| self.bfd.is_none())?;
-        let local_addr = config.local_addr.or(self.config.local_addr);
+    ///
+    /// The router expects BFD from `session_ip`, the source of the BGP session. BFD from another
+    /// address is replaced silently, and its path losses no longer count.
+    fn ensure_bfd_started(&mut self, session_ip: Option<IpAddr>) -> Option<Anomaly> {
+        let config = self.config.bfd.as_ref()?;
+        let local_addr = config.local_addr.or(self.config.local_addr).or(session_ip);
+        if let Some(bfd) = &self.bfd
+            && local_addr.is_none_or(|ip| ip == bfd.session.local_ip())
+        {
+            return None;
+        }
+        let is_held_down = self.bfd.take().is_some_and(|bfd| bfd.is_held_down);
         match tierce_bfd::BfdSession::spawn(BfdConfig { local_addr, ..*config }) {
             Ok(session) => {
+                if is_held_down {
+                    session.set_path_down();
+                }
                 self.bfd = Some(BfdMonitor {
                     status: session.watch_status(),
                     session,
                     last_loss_count: 0,
+                    is_held_down,
                 });
                 None
             }
@@ -412,7 +443,7 @@ impl SpeakerDriver {
         while let Some(effect) = self.speaker.poll_effect() {
             match effect {
                 SpeakerEffect::Connect => {
-                    anomalies.extend(self.ensure_bfd_started());
+                    anomalies.extend(self.ensure_bfd_started(None));
                     self.pending_connect =
                         Some(Box::pin(BgpConnection::connect(self.config.clone())));
                 }
@@ -431,8 +462,9 @@ impl SpeakerDriver {
                     }
                 }
                 SpeakerEffect::Up(peer) => {
+                    let session_ip = self.status_tx.borrow().local_ip;
                     // After a reload, the replaced speaker may have held the BFD session until now.
-                    anomalies.extend(self.ensure_bfd_started());
+                    anomalies.extend(self.ensure_bfd_started(session_ip));
                     established = Some(peer);
                 }
                 SpeakerEffect::Down(reason) => down_reason = Some(reason),

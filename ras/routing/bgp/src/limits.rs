@@ -60,3 +60,7 @@ pub const MAX_SPEAKERS_PER_GROUP: usize = 8;
 
 /// How long a preflight waits for BFD once BGP is up. BFD starts with one packet a second.
 pub const PREFLIGHT_BFD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a running speaker's BGP session may be up without BFD before that is reported. Some
+/// routers delay BFD after a session has come up.
+pub const BFD_DOWN_GRACE: Duration = Duration::from_secs(30);

@@ -13,6 +13,7 @@ use crate::common::{
 };
 use link::{ROUTER_IP, RouterLink, SITE_IP, run_in_namespace};
 use tierce_bfd::HopMode;
+use tierce_bgp::limits::BFD_DOWN_GRACE;
 use tierce_bgp::{
     Anomaly, BfdConfig, BgpTerm, DownReason, Speaker, SpeakerConfig, SpeakerHandle, SpeakerState,
     TcpAuth, TcpAuthKey, preflight,
@@ -261,5 +262,58 @@ fn preflight_reports_each_misconfiguration() {
         });
         let silent = Anomaly::NoSession(Some(DownReason::ConnectFailed(ErrorKind::TimedOut)));
         assert_eq!(wrong_key.await.last(), Some(&silent));
+    });
+}
+
+/// Leaves the source address to the kernel. The long interval tolerates a busy machine.
+fn config_with_slow_bfd(site: u8) -> SpeakerConfig {
+    let router = SocketAddr::new(ROUTER_IP.parse().unwrap(), 179);
+    let mut config = site_speaker_config(site, router);
+    config.bfd =
+        Some(BfdConfig { packet_interval: Duration::from_secs(2), ..BfdConfig::new(router.ip()) });
+    config
+}
+
+#[test]
+fn bfd_follows_new_source_address_of_bgp_session() {
+    if !has_root_and_programs(BIRD_PROGRAMS) {
+        return;
+    }
+    let link = start_bird_router(2, "bfd on;");
+    run_in_namespace(&link.site_ns, async || {
+        // The router accepts the AS of site 2 only from an address that the site still lacks.
+        let speaker = Speaker::spawn(config_with_slow_bfd(2)).unwrap();
+        wait_for_status(&speaker, |status| status.bfd.is_some()).await;
+        let source = "198.51.100.2";
+        link.site_ns.run_ip(&["address", "add", source, "dev", "eth0"]).unwrap();
+        link.site_ns.run_ip(&["route", "add", ROUTER_IP, "dev", "eth0", "src", source]).unwrap();
+        let established = wait_until_established(&speaker).await;
+        link.wait_for_output("show bfd sessions", |output| {
+            output.lines().any(|line| line.starts_with(source) && line.contains(" Up "))
+        })
+        .await;
+        let status = wait_for_status(&speaker, |status| {
+            status.bfd.as_ref().is_some_and(|bfd| bfd.detection_time.is_some())
+        })
+        .await;
+        assert_eq!(status.state_since, established.state_since, "the BGP session was disturbed");
+        assert_eq!(status.bfd_down_anomaly(Instant::now() + BFD_DOWN_GRACE), None);
+    });
+}
+
+#[test]
+fn bfd_that_stays_down_is_reported_after_grace() {
+    if !has_root_and_programs(BIRD_PROGRAMS) {
+        return;
+    }
+    let link = start_bird_router(1, "bfd off;");
+    run_in_namespace(&link.site_ns, async || {
+        let speaker = Speaker::spawn(config_with_slow_bfd(1)).unwrap();
+        let mut status = wait_until_established(&speaker).await;
+        assert_eq!(status.bfd_down_anomaly(status.state_since + BFD_DOWN_GRACE / 2), None);
+        let overdue = Instant::now() + BFD_DOWN_GRACE;
+        assert!(matches!(status.bfd_down_anomaly(overdue), Some(Anomaly::BfdDown { .. })));
+        status.state = SpeakerState::Connect;
+        assert_eq!(status.bfd_down_anomaly(overdue), None);
     });
 }

@@ -24,7 +24,8 @@ use crate::limits::{MAX_QUEUED_COMMANDS, SOCKET_REOPEN_INTERVAL};
 use crate::link::{self, OspfSocket};
 use crate::metric::{Metric, OspfTerm};
 use crate::speaker::{
-    AnnouncementStatus, Effect, Input, InterfaceState, LossReason, NeighbourStatus, Speaker,
+    AnnouncementStatus, Effect, Input, InterfaceState, LinkInfo, LossReason, NeighbourStatus,
+    Speaker,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,9 +222,29 @@ impl SpeakerTask {
                 }
                 Wakeup::Packet(Err(error)) => self.handle_link_error(&error),
                 Wakeup::ReopenSocket => self.handle_open_result(OspfSocket::open(&self.config)),
-                Wakeup::Timeout => self.speaker.step(now, Input::Tick),
+                Wakeup::Timeout => {
+                    let input = self.refresh_link_info().map_or(Input::Tick, Input::LinkUp);
+                    self.speaker.step(now, input);
+                }
             }
         }
+    }
+
+    /// Returns the link's parameters if they have changed.
+    fn refresh_link_info(&mut self) -> Option<LinkInfo> {
+        let socket = self.socket.as_mut()?;
+        let previous = socket.link_info();
+        socket.refresh_mtu(&self.config.interface);
+        // A healthy speaker does not list the addresses, because that can wait for the kernel's
+        // RTNL lock and so delay hellos and BFD.
+        let is_mismatch = |anomaly: &Anomaly| matches!(anomaly, Anomaly::SubnetMismatch { .. });
+        if self.speaker.interface_state() != InterfaceState::Attached
+            || self.speaker.anomalies().iter().any(is_mismatch)
+        {
+            socket.refresh_netmask(&self.config);
+        }
+        let current = socket.link_info();
+        (current != previous).then_some(current)
     }
 
     async fn next_wakeup(&mut self) -> Wakeup {

@@ -93,6 +93,22 @@ impl OspfSocket {
         self.link_info
     }
 
+    /// Keeps the known MTU if the query fails.
+    pub(crate) fn refresh_mtu(&mut self, interface: &str) {
+        if let Ok(mtu) = query_mtu(interface) {
+            self.link_info.mtu = mtu;
+        }
+    }
+
+    /// Keeps the known mask if the query fails. Other addresses of the interface are ignored,
+    /// because they may belong to a service.
+    pub(crate) fn refresh_netmask(&mut self, config: &OspfConfig) {
+        let pinned = OspfConfig { address: Some(self.link_info.address.addr()), ..config.clone() };
+        if let Ok(address) = find_interface_address(&pinned) {
+            self.link_info.address = address;
+        }
+    }
+
     /// Waits for a packet that is addressed to this host or to AllSPFRouters. Returns its source
     /// address and the position of its payload, which `received_bytes` turns into a slice.
     pub(crate) async fn receive(&mut self) -> io::Result<(Ipv4Addr, std::ops::Range<usize>)> {

@@ -219,8 +219,8 @@ impl Neighbour {
                 vec![self.next_description(now, local, 0)]
             }
             _ if self.last_received_description == Some(id) => {
-                let repeated = self.last_sent_description.clone().filter(|_| !self.is_local_master);
-                repeated.map(PacketBody::Description).into_iter().collect()
+                let repeated = self.repeat_description(local).filter(|_| !self.is_local_master);
+                repeated.into_iter().collect()
             }
             NeighbourState::Exchange if self.is_next_in_sequence(received) => {
                 self.last_received_description = Some(id);
@@ -328,6 +328,12 @@ impl Neighbour {
             return self.request_missing_lsas(now, local);
         }
         self.retransmit_at = Some(now + RETRANSMIT_INTERVAL);
-        self.last_sent_description.clone().map(PacketBody::Description)
+        self.repeat_description(local)
+    }
+
+    /// Uses the current MTU, because the neighbour may have rejected the packet for the old one.
+    fn repeat_description(&self, local: LocalRouterParams) -> Option<PacketBody<'static>> {
+        let sent = self.last_sent_description.clone()?;
+        Some(PacketBody::Description(DatabaseDescription { mtu: local.mtu, ..sent }))
     }
 }

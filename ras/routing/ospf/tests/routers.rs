@@ -326,3 +326,36 @@ fn bird_accepts_stub_links_in_stub_area_on_broadcast_link() {
     b.shut_down_speaker(speaker_b);
     lab.wait_for_route(service_prefix(10), Some(a.address));
 }
+
+#[test]
+fn running_speaker_follows_corrected_netmask_and_mtu() {
+    let Some(lab) = RouterLab::new("/usr/sbin/bird") else { return };
+    let site = lab.add_broadcast_site(1);
+    lab.start_bird(
+        r#"interface "lan" { type broadcast; hello 1; dead 30; wait 2; retransmit 2; };"#,
+    );
+    let ip = |command: &str| {
+        site.namespace.run_ip(&command.split(' ').collect::<Vec<_>>()).unwrap();
+    };
+    ip("link set eth0 mtu 1400");
+    ip("address add 10.1.0.1/23 dev eth0");
+    ip("address del 10.1.0.1/24 dev eth0");
+    let mut config = site.ospf_config();
+    config.network_kind = NetworkKind::Broadcast;
+    config.dead_interval = Duration::from_secs(30);
+    let speaker = site.start_speaker(config);
+    site.wait_for_status(&speaker, |status| {
+        status.anomalies.iter().any(|anomaly| matches!(anomaly, Anomaly::SubnetMismatch { .. }))
+    });
+
+    // The service address becomes the interface's first one, and the speaker must not adopt it.
+    ip("address add 192.0.2.10/32 dev eth0");
+    ip("address add 10.1.0.1/24 dev eth0");
+    ip("address del 10.1.0.1/23 dev eth0");
+    site.wait_for_status(&speaker, |status| {
+        status.anomalies.iter().any(|anomaly| matches!(anomaly, Anomaly::MtuMismatch { .. }))
+    });
+
+    ip("link set eth0 mtu 1500");
+    assert_eq!(site.wait_for_status(&speaker, is_attached).last_lost_neighbour, None);
+}

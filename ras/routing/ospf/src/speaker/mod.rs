@@ -43,6 +43,7 @@ use crate::wire::{ALL_D_ROUTERS, ALL_SPF_ROUTERS, Hello, PacketBody, max_body_le
 
 #[derive(Debug, Clone, Copy)]
 pub enum Input<'a> {
+    /// Also reports a new MTU or mask. The neighbours are kept.
     LinkUp(LinkInfo),
     LinkDown,
     /// `octets` excludes the IP header.

@@ -144,23 +144,8 @@ impl ProtectionAssessment {
         } else {
             "last-resort = \"watchdog\" into [guard], or "
         };
-        let may_declare = |resource: &&Resource| {
-            matches!(
-                resource.containment,
-                Containment::Uncontained(
-                    UncontainedReason::Undeclared
-                        | UncontainedReason::UnitEscape(CgroupEscape::NoMainProcess)
-                )
-            )
-        };
         let declaration =
-            match self.unprotected_resources().find(may_declare).map(|r| &r.top_level_id) {
-                Some(Some(_)) => format!(
-                    "; for a plain daemon, the meta attribute {CONTAINED_META_ATTRIBUTE}=true"
-                ),
-                Some(None) => "; for a plain daemon, contained = true".to_owned(),
-                None => String::new(),
-            };
+            self.unprotected_resources().find_map(suggest_declaration).unwrap_or_default();
         remedy!(
             "in agent.toml, write {reset}regrant = \"fenced\" or accept-uncontained = {accepted:?} \
              into the ticket{declaration}"
@@ -257,6 +242,25 @@ impl ProtectionAssessment {
     }
 }
 
+/// Returns the clause of a remedy that declares the resource contained, unless that cannot be true.
+fn suggest_declaration(resource: &Resource) -> Option<String> {
+    use UncontainedReason::{Undeclared, UnitEscape};
+    let Containment::Uncontained(reason) = resource.containment else { return None };
+    let subject = match reason {
+        Undeclared | UnitEscape(CgroupEscape::NoMainProcess) => "a plain daemon",
+        // Another program may have caused these three while the unit started.
+        UnitEscape(CgroupEscape::Address) => "a unit that adds no address",
+        UnitEscape(CgroupEscape::Mount) => "a unit that mounts nothing",
+        UnitEscape(CgroupEscape::NewSession) => "a unit that runs no su",
+        _ => return None,
+    };
+    Some(if resource.top_level_id.is_some() {
+        format!("; for {subject}, the meta attribute {CONTAINED_META_ATTRIBUTE}=true")
+    } else {
+        format!("; for {subject}, contained = true")
+    })
+}
+
 /// A CIB does not show where DRBD's peer is, so the operator has to say it.
 fn drbd_remedy() -> Remedy {
     remedy!(
@@ -329,6 +333,23 @@ mod tests {
             let has_line =
                 assessment.missing_safeguard_finding().map(|finding| finding.remedy.contains(line));
             assert_eq!(has_line, (expected == Safeguard::Missing).then_some(true));
+        }
+    }
+
+    #[test]
+    fn remedy_offers_a_declaration_unless_the_escape_is_certain() {
+        for (escape, is_offered) in [
+            (CgroupEscape::Address, true),
+            (CgroupEscape::Mount, true),
+            (CgroupEscape::NewSession, true),
+            (CgroupEscape::NoMainProcess, true),
+            (CgroupEscape::LoginSession, false),
+            (CgroupEscape::ManagerClient, false),
+            (CgroupEscape::NotAService, false),
+        ] {
+            let containment = Containment::Uncontained(UncontainedReason::UnitEscape(escape));
+            let finding = auto_mode_assessment(containment).missing_safeguard_finding().unwrap();
+            assert_eq!(finding.remedy.contains("contained = true"), is_offered, "{escape:?}");
         }
     }
 

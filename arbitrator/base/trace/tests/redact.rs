@@ -41,6 +41,9 @@ const LINES_WITH_SECRETS: &[&str] = &[
     "the agent said: Geh3imnis",
     "mysql -pGeh3imnis -e status",
     "x = Geh3imnis!",
+    "(using password: YES)geheimnis",
+    "log geheimnis.000002",
+    "log Geh3imnis-bin.000002",
     "secret \"Geh3imnis+/=\";",
 ];
 
@@ -62,6 +65,10 @@ const HARMLESS_LINES: &[&str] = &[
     "/var/lib/tierce/pki/cert.pem expires in 30 days",
     "decided: Granted { ticket: TicketId1, term: Term6, site: paris } peer=tierce://lab/site/rome",
     "timeout: failed to run command ‘coredumpctl’: No such file or directory",
+    "Could not execute Write_rows_v1 event on table shop.k; Duplicate entry '1' for key \
+     'PRIMARY', Error_code: 1062; the event's master log binlog.000002, end_log_pos 0",
+    "ERROR 1045 (28000): Access denied for user 'tierce'@'10.0.0.2' (using password: YES)",
+    "ERROR 1146 (42S02): Table 'shop.k' doesn't exist",
     "the password file is missing",
     "the password has expired",
     "the token was lost; a new ring forms",

@@ -115,6 +115,10 @@ impl EnrollmentRecord {
         ignore_not_found(fs::read_to_string(path).and_then(parse)).map_err(Error::with_path(path))
     }
 
+    fn write(&self, path: &Path) -> Result<(), Error> {
+        AtomicWrite::volatile().write(path, self.encode()).map_err(Error::with_path(path))
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let [needs_egress_rule, has_rule, is_contained, is_kill_exempt] =
@@ -391,6 +395,14 @@ impl Registry {
         }
         let path = self.enrollment_path(&member.resource_id);
         let previous = EnrollmentRecord::read(&path).ok().flatten();
+        // Fail before the rules change if the record is not writable, as on a full `/run`. The next
+        // repair would otherwise undo the change, and report it as another program's.
+        if let Some(old) = &previous
+            && old.enrolled_resource != *member
+            && old.enrolled_resource.cgroup == member.cgroup
+        {
+            old.write(&path)?;
+        }
         let (mut enrollment, mut has_rule) = (EnrollmentOutcome::default(), false);
         if let Some(cgroup) = &member.cgroup {
             enrollment.repairs.extend(cgroup.create()?.then_some(RepairedItem::Cgroup));
@@ -408,9 +420,7 @@ impl Registry {
         let is_unchanged = previous.as_ref() == Some(&record);
         if !is_unchanged {
             create_private_directory(&self.enrollments_dir())?;
-            AtomicWrite::volatile()
-                .write(&path, record.encode())
-                .map_err(Error::with_path(&path))?;
+            record.write(&path)?;
         }
         for ticket in &member.tickets {
             let link = self.ticket_symlink_path(ticket, &member.resource_id);

@@ -279,6 +279,25 @@ fn repair_restores_cgroup_rule_and_member_link() {
 }
 
 #[test]
+fn change_that_cannot_be_recorded_leaves_nothing_to_repair() {
+    use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+    let Some(service) = EnrolledService::enroll() else { return };
+    let registry = service.registry;
+    let changed = EnrolledResource { needs_egress_rule: false, ..service.resource.clone() };
+    let enroll_without_space = || {
+        let rules = [(libc::SYS_write, Vec::new())].into();
+        let refusal = SeccompAction::Errno(libc::ENOSPC.cast_unsigned());
+        let arch = std::env::consts::ARCH.try_into().unwrap();
+        let filter = SeccompFilter::new(rules, SeccompAction::Allow, refusal, arch).unwrap();
+        seccompiler::apply_filter(&BpfProgram::try_from(filter).unwrap()).unwrap();
+        registry.enroll(&changed)
+    };
+    std::thread::scope(|scope| scope.spawn(enroll_without_space).join().unwrap()).unwrap_err();
+    let repairs = registry.repair_enrollments();
+    assert!(repairs.is_empty(), "{repairs:?}");
+}
+
+#[test]
 fn repair_restores_empty_slice_without_reporting() {
     let Some(mut service) = EnrolledService::enroll() else { return };
     service.registry.withdraw("db").unwrap();

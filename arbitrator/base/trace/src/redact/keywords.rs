@@ -12,6 +12,20 @@ const WELL_KNOWN_TERMS: &[&str] = &[
     "ip6", "ipv4", "ipv6", "md5", "ospfv2", "p2p", "sha256", "sha512", "utf-8", "utf8", "v1", "v2",
     "v3", "x86", "x86_64",
 ];
+/// The SQL states, event types and character sets in the error messages of MariaDB.
+const MARIADB_TERMS: &[&str] = &[
+    "08S01",
+    "42S01",
+    "42S02",
+    "42S22",
+    "Delete_rows_v1",
+    "HY000",
+    "Update_rows_v1",
+    "Write_rows_v1",
+    "latin1",
+    "utf8mb3",
+    "utf8mb4",
+];
 /// Logs print typed numbers as a prefix followed by digits, as in `Term6`.
 const NUMERIC_ID_PREFIXES: &[&str] = &[
     "AS",
@@ -191,7 +205,9 @@ fn find_value_after_key(
     let start = text.len() - inside.len();
     let candidate = &inside[..length];
     let is_next_option = is_option && at_assignment.is_none() && candidate.starts_with('-');
-    (!is_too_trivial_for_secret(candidate) && !is_next_option).then_some(SecretSpan {
+    // MariaDB ends a refusal with "(using password: YES)".
+    let is_flag = matches!(candidate.trim_end_matches(['.', ',', ';']), "YES)" | "NO)");
+    (!is_too_trivial_for_secret(candidate) && !is_next_option && !is_flag).then_some(SecretSpan {
         start,
         end: start + length,
         is_certainly_secret: true,
@@ -304,9 +320,20 @@ pub(super) fn has_harmless_shape(word: &str, is_allowed: &dyn Fn(&str) -> bool) 
             || is_alphabetic_word(part)
             || is_numeric_token(part)
             || is_well_known(part)
+            || MARIADB_TERMS.contains(&part)
+            || is_binary_log_name(part)
     };
     is_ip_or_socket_address(word)
         || word.split([':', '/', '=', '@', '+', '%', '~', '#', '&', '?']).all(part)
+}
+
+/// Accepts MariaDB's log files, such as `binlog.000002` and `mysqld-relay-bin.000017`.
+fn is_binary_log_name(name: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(stem, number)| {
+        matches!(stem.rsplit('-').next(), Some("bin" | "binlog" | "relay"))
+            && is_alphabetic_word(stem)
+            && number.bytes().all(|b| b.is_ascii_digit())
+    })
 }
 
 const SYSTEM_DIRECTORIES: [&str; 10] =

@@ -391,6 +391,9 @@ pub struct RoutePeer {
     /// `None` if the route is not announced to this peer.
     pub metric: Option<u32>,
     pub state: String,
+    /// The session is established, but not for the route's address family.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_address_family: bool,
 }
 
 /// A site's report on starting a ticket's services at an operator's request.

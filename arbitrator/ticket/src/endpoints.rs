@@ -1,18 +1,20 @@
 //! The addresses, routes and names through which clients reach a ticket at one site.
 //!
 //! Each site has its own file, so no site knows the endpoints of the others. The sites therefore
-//! publish them, and status compares the reports. A takeover does not read them.
+//! publish them, and status compares the reports. A site reads them before it opens an address.
 
 use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Note;
-use crate::limits::{MAX_NOTE_BYTES, MAX_REPORTED_NAMES};
+use crate::limits::{MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SERVICE_ADDRESSES};
+
+const MAX_ENDPOINTS: usize = MAX_SERVICE_ADDRESSES + MAX_REPORTED_NAMES;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EndpointReport {
-    #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_REPORTED_NAMES>")]
+    #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_ENDPOINTS>")]
     pub endpoints: Vec<Endpoint>,
     /// The site may have further endpoints: its resources manage some, or the list was too long.
     pub is_partial: bool,
@@ -35,6 +37,17 @@ pub enum Endpoint {
     Name(Note),
     /// An address to which one of the names points while the site holds the ticket.
     NameTarget(IpAddr),
+    /// A service address that the site's file lacks, but that may be open because of a reload.
+    ReservedAddress(IpAddr),
+}
+
+impl Endpoint {
+    pub fn service_address(&self) -> Option<IpAddr> {
+        match self {
+            Self::Address { ip, .. } | Self::ReservedAddress(ip) => Some(*ip),
+            Self::Route { .. } | Self::Name(_) | Self::NameTarget(_) => None,
+        }
+    }
 }
 
 /// The properties of a BGP route that a router may compare before the MED.
@@ -49,6 +62,9 @@ pub struct BgpPath {
 impl EndpointReport {
     pub(crate) fn is_within_bounds(&self) -> bool {
         let is_too_long = |e: &Endpoint| matches!(e, Endpoint::Name(n) if n.len() > MAX_NOTE_BYTES);
-        self.endpoints.len() <= MAX_REPORTED_NAMES && !self.endpoints.iter().any(is_too_long)
+        let addresses = self.endpoints.iter().filter_map(Endpoint::service_address).count();
+        addresses <= MAX_SERVICE_ADDRESSES
+            && self.endpoints.len() - addresses <= MAX_REPORTED_NAMES
+            && !self.endpoints.iter().any(is_too_long)
     }
 }

@@ -37,6 +37,8 @@ pub const MAX_SITE_FINDINGS: usize = 8;
 /// The most names in one list of a site's report. A longer list is reported only as "too long", so
 /// other sites cannot compare it with theirs.
 pub const MAX_REPORTED_NAMES: usize = 64;
+/// The service addresses of one ticket at one site. The ledger must know all of them.
+pub const MAX_SERVICE_ADDRESSES: usize = 1_024;
 /// Sites compare their Samba servers by one digest for each kind of state that must be equal. This
 /// bounds the list that one site reports for one ticket.
 pub const MAX_SAMBA_DIGESTS: usize = 16;

@@ -1,6 +1,7 @@
 //! The state of a route and of its sessions, in one form for all backends.
 
 use std::fmt;
+use std::time::Instant;
 
 use tierce_bgp::{DownReason, IpNet, PeerAddress, RouteRole, SpeakerState};
 use tierce_ospf::{FloodState, NeighbourState};
@@ -62,6 +63,8 @@ pub enum DiagnosticSubject {
     Backend,
     /// The peer with this [`Peer::name`].
     Peer(String),
+    /// BFD stays down although its BGP session is up.
+    Bfd,
     /// One aspect of a routing daemon.
     Daemon(PreflightCheck),
     /// A repair of a routing daemon's route has not helped.
@@ -149,6 +152,12 @@ impl RouteStatus {
     ) -> Self {
         let mut status = Self::default();
         for (peer, speaker) in speakers {
+            let bfd_down = speaker.bfd_down_anomaly(Instant::now());
+            status.diagnostics.extend(bfd_down.map(|anomaly| Diagnostic {
+                grade: PreflightGrade::Weak,
+                subject: DiagnosticSubject::Bfd,
+                text: format!("router {peer}: {anomaly}"),
+            }));
             let problems = speaker.anomalies.iter().filter(|finding| finding.is_problem());
             status
                 .diagnostics

@@ -80,6 +80,7 @@ mod tests {
             (router("['192.0.2.0/24', '192.0.2.1']"), "\"192.0.2.1\" is not a prefix"),
             (router("['192.0.2.0/24', '192.0.2.0/24']"), "is listed twice"),
             ("[[ticket.address]]\nip = '192.0.2.10'\n".repeat(2), "is listed twice"),
+            ("[[ticket.address]]\nip = '192.0.2.10'\n".repeat(1025), "at most 1024 addresses"),
         ] {
             let error = parse(&tables).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -104,6 +104,13 @@ impl ConfigChecker {
     fn check_addresses_are_unique(&mut self, config: &Config) {
         let mut listed = BTreeSet::new();
         for ticket in &config.tickets {
+            if ticket.addresses.len() > limits::MAX_SERVICE_ADDRESSES {
+                self.report_error(
+                    &format!("[[ticket]] {}, address", ticket.name),
+                    format!("a ticket has at most {} addresses", limits::MAX_SERVICE_ADDRESSES),
+                    "divide them among several tickets",
+                );
+            }
             for address in ticket.addresses.iter().filter(|address| !listed.insert(address.ip)) {
                 self.report_error(
                     &format!("[[ticket]] {}, address", ticket.name),

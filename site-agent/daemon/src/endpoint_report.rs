@@ -9,10 +9,15 @@ use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::{BgpConfig, BgpPeerConfig, Config, RouteConfig, TicketConfig};
 use tierce_remedy::{Tierce, remedy};
 use tierce_routing::IpNet;
+use tierce_ticket::command::Command;
 use tierce_ticket::endpoints::{BgpPath, Endpoint, EndpointReport};
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::limits::{MAX_NOTE_BYTES, MAX_REPORTED_NAMES};
+use tierce_ticket::limits::{MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SERVICE_ADDRESSES};
 use tierce_ticket::registry::{Registry, Ticket};
+use tierce_ticket::report::TicketUpdate;
+
+use crate::address_claims::{ClaimOverrides, address_owners};
+use crate::limits::MAX_LEDGER_COMMANDS_IN_FLIGHT;
 
 /// Parts of the names of resource agents that set an address, a route or a name.
 const ENDPOINT_AGENT_PATTERNS: [&str; 12] = [
@@ -39,11 +44,22 @@ pub(crate) struct EndpointReports {
 
 impl EndpointReports {
     /// The report of a clustered site is partial, because its CIB may have further endpoints.
-    pub(crate) fn new(config: &Config, is_clustered: bool) -> Self {
+    pub(crate) fn new(config: &Config, overrides: &ClaimOverrides, is_clustered: bool) -> Self {
         let default = EndpointReport { endpoints: Vec::new(), is_partial: is_clustered };
-        let reports = config.tickets.iter().map(|t| (t, build_report(t, is_clustered)));
+        let reports = config.tickets.iter().map(|t| (t, build_report(t, overrides, is_clustered)));
         let reports = reports.filter(|(_, report)| *report != default);
         Self { by_ticket: reports.map(|(t, report)| (t.name.clone(), report)).collect(), default }
+    }
+
+    /// Lists the tickets that the site holds first, because their starts wait for the reports.
+    pub(crate) fn pending_commands(&self, registry: &Registry, site: &MemberName) -> Vec<Command> {
+        let (held, others): (Vec<&Ticket>, Vec<&Ticket>) =
+            registry.tickets().partition(|t| t.holder().is_some_and(|grant| grant.site == site));
+        let commands = held.into_iter().chain(others).filter_map(|ticket| {
+            let update = TicketUpdate::Endpoints(self.pending_update(ticket, site)?);
+            Some(Command::from_ticket_update(&ticket.name, site, update))
+        });
+        commands.take(MAX_LEDGER_COMMANDS_IN_FLIGHT).collect()
     }
 
     /// Returns the report if the ledger needs it. A ticket without endpoints at any site gets none.
@@ -59,12 +75,29 @@ impl EndpointReports {
     }
 }
 
-fn build_report(ticket: &TicketConfig, is_clustered: bool) -> EndpointReport {
+fn address_endpoints(ticket: &TicketConfig, overrides: &ClaimOverrides) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for address in &ticket.addresses {
         let prefix_len = address.prefix_len.unwrap_or(IpNet::from(address.ip).prefix_len());
         endpoints.push(Endpoint::Address { ip: address.ip, prefix_len });
     }
+    let reserved = overrides.reserved.get(&ticket.name).into_iter().flatten().copied();
+    let reserved = reserved.filter(|ip| ticket.addresses.iter().all(|address| address.ip != *ip));
+    endpoints.extend(reserved.map(Endpoint::ReservedAddress));
+    // A reload whose addresses do not fit is refused, because the ledger never records them.
+    endpoints.truncate(MAX_SERVICE_ADDRESSES);
+    endpoints
+}
+
+fn build_report(
+    ticket: &TicketConfig,
+    overrides: &ClaimOverrides,
+    is_clustered: bool,
+) -> EndpointReport {
+    let is_withdrawn = overrides.withdrawn.contains(&ticket.name);
+    let mut endpoints =
+        if is_withdrawn { Vec::new() } else { address_endpoints(ticket, overrides) };
+    let max_len = endpoints.len() + MAX_REPORTED_NAMES;
     for route in ticket.routes() {
         let (paths, is_announced_on_standby) = match &route {
             RouteConfig::Bgp(bgp) => {
@@ -95,9 +128,10 @@ fn build_report(ticket: &TicketConfig, is_clustered: bool) -> EndpointReport {
     }
     let manages_endpoint = |agent: &str| ENDPOINT_AGENT_PATTERNS.iter().any(|p| agent.contains(p));
     let is_partial = is_clustered
-        || endpoints.len() > MAX_REPORTED_NAMES
+        || is_withdrawn
+        || endpoints.len() > max_len
         || ticket.resources.iter().any(|resource| manages_endpoint(&resource.agent));
-    endpoints.truncate(MAX_REPORTED_NAMES);
+    endpoints.truncate(max_len);
     EndpointReport { endpoints, is_partial }
 }
 
@@ -130,6 +164,7 @@ impl<'a> EndpointsByKind<'a> {
                 }
                 Endpoint::Name(name) => _ = all.names.insert(name),
                 Endpoint::NameTarget(ip) => all.name_targets.push(*ip),
+                Endpoint::ReservedAddress(_) => {}
             }
         }
         all
@@ -197,13 +232,9 @@ pub(crate) fn find_missing_endpoints(
 }
 
 /// Compares the addresses of `config` with those that other sites have reported. Returns a finding
-/// for each one that belongs to another ticket there, because it could answer at two sites.
+/// for each one that belongs to another ticket there, because one ticket can block the other.
 pub(crate) fn find_address_conflicts(registry: &Registry, config: &Config) -> Vec<Finding> {
-    let owners: BTreeMap<_, _> = config
-        .tickets
-        .iter()
-        .flat_map(|ticket| ticket.addresses.iter().map(move |address| (address.ip, &ticket.name)))
-        .collect();
+    let owners = address_owners(&config.tickets);
     if owners.is_empty() {
         return Vec::new();
     }
@@ -216,7 +247,7 @@ pub(crate) fn find_address_conflicts(registry: &Registry, config: &Config) -> Ve
                     && owner.as_str() != ticket.name.as_str()
                 {
                     let text = format!(
-                        "{ip} belongs to {owner} at {} and to {} at {site}, so both could serve it",
+                        "{ip} belongs to {owner} at {} and to {} at {site}, so one may not start",
                         config.site, ticket.name
                     );
                     let remedy = remedy!(
@@ -275,7 +306,8 @@ mod tests {
     const BIRD_V6: &str = "[[router]]\ndaemon = 'bird'\nprefix = '2001:db8::10/128'\n";
 
     fn report(tables: &[&str]) -> EndpointReport {
-        build_report(&toml::from_str(&format!("name = 'web'\n{}", tables.concat())).unwrap(), false)
+        let ticket = toml::from_str(&format!("name = 'web'\n{}", tables.concat())).unwrap();
+        build_report(&ticket, &ClaimOverrides::default(), false)
     }
 
     fn name(target: &str) -> String {

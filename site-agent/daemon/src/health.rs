@@ -17,7 +17,6 @@ use tierce_gate::Gate;
 use tierce_gate::vip::VipManager;
 use tierce_handover::has_failed_start;
 use tierce_remedy::{Tierce, remedy};
-use tierce_routing::SessionState;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::Fault;
@@ -49,7 +48,7 @@ pub(crate) fn local_ticket_fault(
         }
         RunPhase::Stopped => {
             let prerequisite = missing
-                .and_then(|m| m.resource_problem.clone().or_else(|| m.policy_conflict.clone()));
+                .and_then(|m| m.resource_problem.clone().or_else(|| m.ledger_conflict.clone()));
             let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable);
             let message = message.or_else(|| describe_failed_route_check(status));
             return message
@@ -152,9 +151,8 @@ fn route_failure_reason(route: &RouteView) -> Option<String> {
 
 fn describe_unusable_routers(route: &RouteView) -> Option<String> {
     let down: Vec<&str> = route.peers.iter().filter(|p| !p.up).map(|p| p.name.as_str()).collect();
-    let missing_family = SessionState::FamilyNotNegotiated.to_string();
     let mut unusable = route.peers.iter().filter(|peer| !peer.up);
-    let problem = if unusable.all(|peer| peer.state == missing_family) {
+    let problem = if unusable.all(|peer| peer.lacks_address_family) {
         "lacks the route's address family"
     } else {
         "is down"
@@ -165,8 +163,8 @@ fn describe_unusable_routers(route: &RouteView) -> Option<String> {
 /// The unmet requirements of a ticket on this machine. Each field is a message for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MissingPrerequisites {
-    /// The ledger's loss policy differs from the configured one.
-    pub(crate) policy_conflict: Option<String>,
+    /// The ledger's loss policy differs from the configured one, or another site claims an address.
+    pub(crate) ledger_conflict: Option<String>,
     /// Another site has an address, a route or a name for the ticket that this one lacks.
     pub(crate) missing_endpoint: Option<Finding>,
     resource_problem: Option<String>,
@@ -243,7 +241,7 @@ pub(crate) fn find_missing_prerequisites(
             by_ticket.insert(
                 ticket.name.clone(),
                 MissingPrerequisites {
-                    policy_conflict: None,
+                    ledger_conflict: None,
                     missing_endpoint: None,
                     resource_problem,
                     address_interface_problem: link,
@@ -253,4 +251,22 @@ pub(crate) fn find_missing_prerequisites(
         }
     }
     by_ticket
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_api::control::RoutePeer;
+
+    use super::*;
+
+    #[test]
+    fn address_family_is_blamed_only_if_each_unusable_router_lacks_it() {
+        let peer =
+            |lacks_address_family| RoutePeer { lacks_address_family, ..RoutePeer::default() };
+        for (flags, ending) in [([true, true], "address family"), ([true, false], "is down")] {
+            let route = RouteView { peers: flags.map(peer).to_vec(), ..RouteView::default() };
+            let text = describe_unusable_routers(&route).unwrap();
+            assert!(text.ends_with(ending), "{text}");
+        }
+    }
 }

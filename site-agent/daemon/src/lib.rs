@@ -31,6 +31,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod address_claims;
 mod agent;
 mod alerts;
 mod authority;

@@ -192,6 +192,11 @@ pub const BACKGROUND_WRITE_WAIT: Duration = Duration::from_millis(50);
 pub(crate) const RELOAD_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a reload waits for the addresses of the members' new names.
 pub(crate) const RELOAD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a reload waits for the ledger to record new service addresses.
+pub(crate) const RELOAD_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same wait for a start. It outlasts lost commands, because a failed start moves the ticket.
+pub(crate) const START_CLAIM_TIMEOUT: Duration =
+    tierce_ticket::limits::COMMAND_TIMEOUT.saturating_mul(3);
 /// How long a reload waits for the certificate's files. Renewals go on meanwhile.
 pub const CERTIFICATE_RELOAD_WAIT: Duration = Duration::from_secs(1);
 

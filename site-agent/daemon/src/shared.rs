@@ -21,6 +21,7 @@ use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{Fault, StartReport};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use crate::address_claims::ClaimOverrides;
 use crate::backend::ReloadError;
 use crate::format::format_utc;
 use crate::health::MissingPrerequisites;
@@ -104,6 +105,7 @@ pub(crate) struct SiteComparison {
 pub(crate) struct AgentState {
     /// The time at which each node's agent last sent a request about its copies.
     pub(crate) node_last_seen: BTreeMap<String, Instant>,
+    pub(crate) claim_overrides: ClaimOverrides,
     pub(crate) alarms: VecDeque<AlarmView>,
     pub(crate) ticket_names: BTreeMap<TicketId, String>,
     /// The runner may lack an entry of `ticket_names`.

@@ -87,6 +87,7 @@ pub(crate) fn healthy_snapshot(tickets: usize) -> PollSnapshot {
             name: owned(name),
             up,
             metric: up.then_some(100),
+            lacks_address_family: false,
             state: owned(state),
         };
         let check = Check::bad("speaker", owned("a router filters it"), remedy!("repair it"));

@@ -55,6 +55,7 @@ fn degraded_status() -> StatusView {
         name: name.into(),
         up,
         metric: up.then_some(100),
+        lacks_address_family: false,
         state: state.into(),
     };
     status.tickets[0].routes = vec![RouteView {

@@ -87,6 +87,7 @@ fn status_reply_with_bgp_peer(is_peer_up: bool) -> Reply {
         name: "192.0.2.254:179".to_owned(),
         up: is_peer_up,
         metric: is_peer_up.then_some(4_294_967_286),
+        lacks_address_family: false,
         state: if is_peer_up { "holder" } else { "down: refused" }.to_owned(),
     };
     let check = Check::weak("speaker", "it restarts gracefully", Tierce::RouteTest);

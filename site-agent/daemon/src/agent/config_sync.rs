@@ -138,7 +138,15 @@ impl Agent {
     ) -> Result<String, ReloadError> {
         let old = self.shared.config();
         let record = crate::trail::reload_record(caller.clone(), site_file.as_ref());
+        let reserved = self.shared.state().claim_overrides.reserved.clone();
         let result = self.reload_config(caller, site_file).await;
+        if Arc::ptr_eq(&old, &self.shared.config()) {
+            self.shared.state().claim_overrides.reserved = reserved;
+        }
+        self.claim_snapshot = None;
+        self.tickets_with_addresses =
+            super::addresses::tickets_with_addresses(&self.shared.config());
+        self.release_closed_addresses();
         crate::trail::record_reload(&self.shared, old, record);
         result
     }
@@ -202,6 +210,7 @@ impl Agent {
         if let Some(finding) = new.tickets.iter().find_map(regression) {
             return Err(ReloadError::Unprotected(finding));
         }
+        Box::pin(self.claim_addresses_for_reload(&new, &runs)).await?;
         let active = runs.iter().filter(|(_, run)| run.is_active());
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
         let shared = self.shared.clone();
@@ -314,6 +323,7 @@ impl Agent {
                 tracing::warn!("cannot save the active configuration: {e}");
             }
             self.tickets_with_old_settings = pending;
+            self.release_closed_addresses();
         }
     }
 
@@ -343,7 +353,8 @@ async fn reject_new_address_conflict(
         let known = find_address_conflicts(registry, &old);
         find_address_conflicts(registry, &new).into_iter().find(|finding| !known.contains(finding))
     });
-    conflict.await.flatten().map_or(Ok(()), |finding| Err(ReloadError::AddressConflict(finding)))
+    let conflict = conflict.await.ok_or(ReloadError::MemberBusy)?;
+    conflict.map_or(Ok(()), |finding| Err(ReloadError::AddressConflict(finding)))
 }
 
 /// Returns the tickets whose endpoints may still be open with the settings from before a reload.

@@ -20,6 +20,10 @@ impl<T> EventQueue<T> {
         }
     }
 
+    pub(super) fn has_deferred_event(&self) -> bool {
+        self.deferred.is_some()
+    }
+
     pub(super) fn try_recv(&mut self) -> Option<T> {
         self.deferred.take().or_else(|| self.receiver.try_recv().ok())
     }

@@ -76,8 +76,9 @@ impl Agent {
         Ok(())
     }
 
-    /// Retries the starts that a loss policy conflict prevented, once their backoff has elapsed.
+    /// Retries the starts that were withheld from the runner, once their backoff has elapsed.
     pub(super) async fn retry_refused_starts(&mut self) {
+        self.claim_snapshot = None;
         for (ticket, term) in self.refused_starts.clone() {
             let is_blocked = self.shared.state().ticket_failures.contains_key(&ticket);
             if !is_blocked && crate::runner::now() < self.lease_deadline {

@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::outages::{OutageMonitor, OutageReports};
+use crate::address_claims::{address_owners, find_rival_claims};
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
 use crate::endpoint_report::{EndpointReports, find_missing_endpoints};
@@ -82,16 +83,8 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
             redact_fault(redactor, text)
         };
         let outage_reports = outages.poll(&shared, &context, redact).await;
-        let now = (
-            applied,
-            build_health_reports(
-                &context,
-                shared.runner.backend().is_clustered(),
-                &redactor,
-                samba,
-                outage_reports,
-            ),
-        );
+        let now =
+            (applied, build_health_reports(&shared, &context, &redactor, samba, outage_reports));
         if last_synced.as_ref() == Some(&now) {
             continue;
         }
@@ -154,8 +147,8 @@ fn redactor_for_site(base_redactor: &Redactor, context: &AgentSnapshot) -> Redac
 }
 
 fn build_health_reports(
+    shared: &AgentContext,
     context: &AgentSnapshot,
-    is_clustered: bool,
     base_redactor: &Redactor,
     samba: BTreeMap<String, SambaReport>,
     OutageReports { probe_failures, unresolved_faults }: OutageReports,
@@ -170,6 +163,7 @@ fn build_health_reports(
     let findings =
         context.local_site_findings().iter().map(|f| f.redacted_for_ledger(&mut redact)).collect();
     let runner = &context.local.runner;
+    let is_clustered = shared.runner.backend().is_clustered();
     let site = capabilities::build_site_report(
         &context.config,
         is_clustered,
@@ -177,7 +171,9 @@ fn build_health_reports(
         &runner.tickets_with_unmanaged_resources,
         findings,
     );
-    let endpoints = EndpointReports::new(&context.config, is_clustered);
+    // A reload ends its reservations after it has set the file, so the file must be read last.
+    let overrides = shared.state().claim_overrides.clone();
+    let endpoints = EndpointReports::new(&shared.config(), &overrides, is_clustered);
     HealthReports { faults, probe_failures, samba, site, endpoints }
 }
 
@@ -202,7 +198,9 @@ fn commands_to_publish_health(
     reports: &HealthReports,
     start_report: impl Fn(TicketId) -> Option<StartReport>,
 ) -> Vec<Command> {
-    let mut changes = Vec::new();
+    // Endpoints and faults have separate quotas, so that neither can starve the other.
+    let mut changes = reports.endpoints.pending_commands(registry, local_site);
+    let max_changes = changes.len() + MAX_LEDGER_COMMANDS_IN_FLIGHT;
     for ticket in registry.tickets() {
         let mut update =
             |update| changes.push(Command::from_ticket_update(&ticket.name, local_site, update));
@@ -218,9 +216,6 @@ fn commands_to_publish_health(
         if record.and_then(|record| record.samba.as_ref()) != samba {
             update(TicketUpdate::Samba(samba.cloned()));
         }
-        if let Some(report) = reports.endpoints.pending_update(ticket, local_site) {
-            update(TicketUpdate::Endpoints(report));
-        }
         // A successful start replaces the record of a failed one.
         if ticket.start_report(local_site).is_some_and(|start| start.result.is_err())
             && let Some(start) = start_report(ticket.id).filter(|start| start.result.is_ok())
@@ -229,7 +224,7 @@ fn commands_to_publish_health(
         } else if has_copy_recovered(registry, ticket, local_site) {
             update(TicketUpdate::Start(None));
         }
-        if changes.len() >= MAX_LEDGER_COMMANDS_IN_FLIGHT {
+        if changes.len() >= max_changes {
             break;
         }
     }
@@ -264,6 +259,14 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
                     .map(|reason| (name, reason)),
             );
         }
+        let owners = address_owners(&shared.config().tickets);
+        if !owners.is_empty() {
+            let rivals = shared.member.inspect(move |member, _| {
+                Some(find_rival_claims(member.registry()?, &member.settings().name, &owners))
+            });
+            let rivals = rivals.await.flatten().unwrap_or_default();
+            conflicts.extend(rivals.into_iter().map(|(name, rival)| (name, rival.to_string())));
+        }
         let gaps = shared.member.inspect(|member, _| {
             Some(find_missing_endpoints(member.registry()?, &member.settings().name))
         });
@@ -275,7 +278,7 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
             let mut links = links.or_else(|| has_addresses.then(VipManager::open)?.ok());
             let mut missing = health::find_missing_prerequisites(&config, links.as_mut());
             for (name, reason) in conflicts {
-                missing.entry(name).or_default().policy_conflict = Some(reason);
+                missing.entry(name).or_default().ledger_conflict = Some(reason);
             }
             for (name, finding) in gaps {
                 missing.entry(name).or_default().missing_endpoint = Some(finding);

@@ -7,11 +7,14 @@
 //! Reading order:
 //! - `startup`: starts the components in order.
 //! - This file: the loop.
+//! - `signals`: requests to stop, reload or restart.
 //! - `runner_bridge`: holder → runner → member.
+//! - `addresses`: claims service addresses before a start or a reload opens them.
 //! - `ledger_events`: reacts to applied ledger entries.
 //! - `config_sync`: reloads the configuration and writes its tickets to the ledger.
 //! - `standby`, `uplink`, `report_listener` and `follower`: a multi-node site.
 //! - `site_file`: keeps agent.toml the same on all nodes of the site.
+//! - `site_stop`: hands the tickets over before a node's stop ends the site.
 //! - `site_fencing`: powers off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
@@ -23,6 +26,7 @@
 //! - `ticket_losses`: combines the alarms for tickets lost together.
 //! - `shutdown`: stops the components in order.
 
+mod addresses;
 mod alarms;
 mod boot_status;
 mod certificate;
@@ -43,8 +47,10 @@ mod probes;
 mod report_listener;
 mod runner_bridge;
 mod shutdown;
+mod signals;
 mod site_fencing;
 mod site_file;
+mod site_stop;
 mod standby;
 mod start_failure;
 mod startup;
@@ -59,11 +65,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::sys::signal::{
-    SigHandler,
-    Signal::{SIGHUP, SIGINT, SIGTERM},
-};
-use tierce_api::control::RestartMode;
 use tierce_config::Config;
 use tierce_member::MemberEvent;
 use tierce_ticket::holder::HolderCommand;
@@ -72,11 +73,12 @@ use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 use tierce_trace::Redactor;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use self::event_queue::EventQueue;
+use self::signals::{SignalAction, SignalListener};
+use crate::address_claims::ClaimSnapshot;
 use crate::backend::{AgentRole, SiteBackend};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, LEASE_TIMING_SYNC_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
@@ -135,8 +137,13 @@ struct Agent {
     /// The tickets whose endpoints from before a reload are still in the guard's copy of the file.
     tickets_with_old_settings: Vec<String>,
     /// Run commands that were withheld from the runner, because agent.toml has loss policy freeze
-    /// and the ledger does not. They are retried later.
+    /// and the ledger does not, or because an address is not claimed. They are retried later.
     refused_starts: BTreeMap<TicketId, Term>,
+    /// The times at which starts fail, unless the ledger has recorded their addresses by then.
+    claim_deadlines: BTreeMap<TicketId, Instant>,
+    /// A reload and each round of retries discard it.
+    claim_snapshot: Option<ClaimSnapshot>,
+    tickets_with_addresses: BTreeSet<String>,
     /// The time at which the runner is next sent the ledger's tickets and the session.
     next_runner_sync_at: Option<Instant>,
     /// All time that earlier agents have lent to borrowers has run out by then.
@@ -171,69 +178,6 @@ struct Agent {
     /// Set only at a multi-node site that runs Tierce's own cluster, where the nodes choose one
     /// active agent.
     active_role: Option<standby::ActiveRole>,
-}
-
-struct SignalListener {
-    sigterm: Signal,
-    sigint: Signal,
-    sighup: Signal,
-    accepted_restart: tokio::sync::watch::Receiver<Option<RestartMode>>,
-    /// Has a sender only on the nodes of a site.
-    site_files: mpsc::Receiver<Box<site_file::ApplyRequest>>,
-}
-
-/// How long a signal may take to get from tokio's signal handler to `SignalListener::recv`.
-const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
-
-enum SignalAction {
-    Terminate,
-    Reload,
-    ApplySiteFile(Box<site_file::ApplyRequest>),
-    Restart(ExitAction),
-}
-
-impl SignalListener {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self {
-            sigterm: signal(SignalKind::terminate())?,
-            sigint: signal(SignalKind::interrupt())?,
-            sighup: signal(SignalKind::hangup())?,
-            accepted_restart: crate::control::restart::subscribe(),
-            site_files: mpsc::channel(1).1,
-        })
-    }
-
-    async fn recv(&mut self) -> SignalAction {
-        tokio::select! {
-            _ = self.sigterm.recv() => SignalAction::Terminate,
-            _ = self.sigint.recv() => SignalAction::Terminate,
-            _ = self.sighup.recv() => SignalAction::Reload,
-            Some(request) = self.site_files.recv() => SignalAction::ApplySiteFile(request),
-            _ = self.accepted_restart.changed() => match *self.accepted_restart.borrow() {
-                Some(RestartMode::Exit) => SignalAction::Restart(ExitAction::ExitForRestart),
-                _ => SignalAction::Restart(ExitAction::Restart),
-            },
-        }
-    }
-
-    /// Call this before the process restarts itself. Returns true if a termination signal is
-    /// pending. Afterwards SIGTERM and SIGINT kill the process, and SIGHUP is ignored.
-    async fn uninstall_and_poll_termination(mut self) -> bool {
-        for (signal, handler) in [
-            (SIGTERM, SigHandler::SigDfl),
-            (SIGINT, SigHandler::SigDfl),
-            (SIGHUP, SigHandler::SigIgn),
-        ] {
-            // SAFETY: neither handler runs any code of this process.
-            let _ = unsafe { nix::sys::signal::signal(signal, handler) };
-        }
-        while let Ok(action) = timeout(SIGNAL_DELIVERY_TIMEOUT, self.recv()).await {
-            if let SignalAction::Terminate = action {
-                return true;
-            }
-        }
-        false
-    }
 }
 
 /// Runs the agent until it ends. The caller holds the lock on the data directory.
@@ -278,6 +222,7 @@ async fn run_in_role(
             let shares_file = !config.local_site_nodes().is_empty();
             if shares_file {
                 signals.site_files = site_file::spawn(&active_config, &path, socket);
+                signals.site_stop = site_stop::SiteStop::spawn(&active_config, socket);
             }
             match standby::stand_by_until_activated(
                 &backend,
@@ -307,6 +252,7 @@ async fn run_in_role(
         AgentRole::Permanent => return Ok(ExitAction::Exit(ExitCode::SUCCESS)),
     };
     drop(config);
+    signals.site_stop.mark_agent_active();
     let mut agent =
         startup::start_agent(backend, active_config, path, stop_command, activation).await?;
     startup::notify_systemd(&[sd_notify::NotifyState::Ready]);
@@ -352,6 +298,9 @@ impl Agent {
             freeze_policy_tickets: config.tickets_with_freeze_policy(),
             tickets_with_old_settings: Vec::new(),
             refused_starts: BTreeMap::new(),
+            claim_deadlines: BTreeMap::new(),
+            claim_snapshot: None,
+            tickets_with_addresses: addresses::tickets_with_addresses(&config),
             next_runner_sync_at: Some(Instant::now()),
             previous_lease_end: HolderTime::default(),
             last_runner_sync_duration: Duration::ZERO,
@@ -387,10 +336,11 @@ impl Agent {
             tokio::select! {
                 biased;
                 action = signals.recv() => match action {
-                    // The agent of another node takes over, so the site keeps its tickets.
+                    // Another node's agent takes over, unless this one is releasing the tickets.
                     SignalAction::Terminate if self.active_role.is_some() => {
                         self.active_role
                             .iter_mut()
+                            .filter(|_| self.shutdown_deadline.is_none())
                             .for_each(standby::ActiveRole::resign_after_renewal);
                     }
                     SignalAction::Terminate if self.has_root_filesystem_ticket() => {
@@ -448,11 +398,11 @@ impl Agent {
                 () = sleep_until(self.next_loss_alarm_at.unwrap_or(far_future)),
                     if self.next_loss_alarm_at.is_some() => self.raise_ticket_loss_alarms(),
                 () = sleep_until(self.next_runner_sync_at.unwrap_or(far_future)),
-                    if self.next_runner_sync_at.is_some() => self.sync_runner_with_ledger().await,
+                    if self.next_runner_sync_at.is_some() => self.sync_and_retry_starts().await,
                 _ = tick.tick() => {
                     self.feed_systemd_watchdog();
                     self.refresh_runtime_copy().await;
-                    if let Some(shutdown) = self.handle_tick().await {
+                    if let Some(shutdown) = self.handle_tick(&signals.site_stop).await {
                         return shutdown;
                     }
                 }
@@ -546,9 +496,11 @@ impl Agent {
         self.next_runner_sync_at.get_or_insert(Instant::now() + delay);
     }
 
-    async fn handle_tick(&mut self) -> Option<ShutdownKind> {
+    async fn handle_tick(&mut self, site_stop: &site_stop::SiteStop) -> Option<ShutdownKind> {
+        self.release_if_site_stops(site_stop);
         if let Some(deadline) = self.shutdown_deadline {
-            return self.poll_graceful_shutdown(deadline).await;
+            let kind = self.poll_graceful_shutdown(deadline).await?;
+            return self.shutdown_after_release(kind, site_stop);
         }
         // New lease timing enters the ledger only when all sites are configured with it. Check
         // again periodically, because the other sites may have reloaded by now.

@@ -24,6 +24,10 @@ impl Agent {
         {
             self.refused_starts.remove(ticket);
         }
+        if let HolderCommand::Stop { ticket, .. } | HolderCommand::Forget { ticket, .. } = &command
+        {
+            self.abandon_claim_attempt(*ticket);
+        }
         let command = match command {
             HolderCommand::Run { ticket, term } => {
                 self.clear_stale_failure(ticket, term);
@@ -33,6 +37,10 @@ impl Agent {
                 {
                     self.refused_starts.insert(ticket, term);
                     return self.handle_start_failure(ticket, term, &reason);
+                }
+                if !self.claim_addresses_for_start(ticket, &name, term).await {
+                    self.refused_starts.insert(ticket, term);
+                    return;
                 }
                 // This log line puts the moment at which the site was allowed to run the ticket
                 // into the flight recorder.

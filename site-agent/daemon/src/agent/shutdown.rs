@@ -16,6 +16,7 @@ use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::site_stop::SiteStop;
 use super::{Agent, ExitAction, ShutdownKind};
 use crate::limits::SHUTDOWN_RELEASE_GRACE;
 use crate::runner::{LocalTicketStatus, RunPhase, RunnerCommand, RunnerView};
@@ -42,6 +43,42 @@ impl Agent {
         self.send_readiness_to_member();
         self.send_to_member(Input::Leave);
         self.shared.notify_changed();
+    }
+
+    /// An agent that has just become active needs a session first, or it would release nothing.
+    pub(super) fn release_if_site_stops(&mut self, site_stop: &SiteStop) {
+        if site_stop.is_site_stopping()
+            && self.has_opened_session
+            && self.shutdown_deadline.is_none()
+            && let Some(role) = &mut self.active_role
+        {
+            tracing::info!("the nodes that stay cannot keep the lease of this site");
+            role.releases_for_site_stop = true;
+            self.start_graceful_shutdown();
+        }
+    }
+
+    /// Returns `None` while an agent whose own node stays waits for the others to leave. A new
+    /// agent would report the site as ready, and could get the tickets back.
+    pub(super) fn shutdown_after_release(
+        &self,
+        kind: ShutdownKind,
+        site_stop: &SiteStop,
+    ) -> Option<ShutdownKind> {
+        let is_for_site = self.active_role.as_ref().is_some_and(|role| role.releases_for_site_stop);
+        match (kind, site_stop.is_node_leaving()) {
+            // Only a successful exit stops the node process.
+            (ShutdownKind::Immediate { .. }, true) => {
+                Some(ShutdownKind::Immediate { is_success: true })
+            }
+            // Nobody has asked this agent to end, so it also stays after a timeout.
+            (ShutdownKind::Immediate { .. }, false) if is_for_site => {
+                Some(ShutdownKind::Deactivated("the release of the tickets timed out".to_owned()))
+            }
+            (ShutdownKind::Graceful, false) if is_for_site => (!site_stop.is_site_stopping())
+                .then(|| ShutdownKind::Deactivated("it has released the tickets".to_owned())),
+            (kind, _) => Some(kind),
+        }
     }
 
     fn shutdown_timeout(&self) -> Duration {

@@ -274,6 +274,8 @@ pub(super) struct ActiveRole {
     pub(super) deactivation_reason: oneshot::Receiver<String>,
     /// The time at which the agent gives up the active role. Set after a termination signal.
     pub(super) resign_at: Option<Instant>,
+    /// True if the stop of the site, and no operator's request, has started the shutdown.
+    pub(super) releases_for_site_stop: bool,
     /// The node keeps this agent active until this task is aborted or the process exits.
     bridge_task: JoinHandle<()>,
 }
@@ -346,7 +348,12 @@ impl NodeBridge {
             let _node_writer = node_writer;
             std::future::pending::<()>().await;
         });
-        ActiveRole { deactivation_reason: reason_rx, resign_at: None, bridge_task }
+        ActiveRole {
+            deactivation_reason: reason_rx,
+            resign_at: None,
+            releases_for_site_stop: false,
+            bridge_task,
+        }
     }
 }
 

@@ -105,6 +105,8 @@ pub(crate) enum ReloadError {
     Unprotected(tierce_api::finding::Finding),
     #[error("{0}")]
     AddressConflict(tierce_api::finding::Finding),
+    #[error("{0}")]
+    AddressNotClaimed(crate::address_claims::ClaimError),
     #[error("loss-policy may not change while {0} is being probed; try again")]
     LossPolicyChangedDuringProbe(String),
     #[error(

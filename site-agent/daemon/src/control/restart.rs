@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use tierce_api::control::{CommandSuccess, RestartMode};
-use tierce_config::{Config, SiteKind};
+use tierce_config::{Config, SiteKind, TicketConfig};
 use tierce_remedy::{Tierce, remedy};
 use tierce_sys::process::ProgramRunner;
 use tierce_sys::program;
@@ -48,6 +48,8 @@ enum RestartError {
     ProgramCheck(String),
     #[error("only a stop applies the changed settings of {0}")]
     SettingsChanged(String),
+    #[error("the changed addresses or names of {0} need a reload")]
+    ReloadNeeded(String),
     #[error("the lease in force needs token-ms = {token_ms} and guard-margin-ms = {margin_ms}")]
     NodeTimesLengthened { token_ms: u64, margin_ms: u64 },
     #[error("the root file system depends on a ticket")]
@@ -84,6 +86,9 @@ impl From<RestartError> for RequestError {
             }
             RestartError::NodeTimesLengthened { .. } => {
                 (exit_code::UNSAFE, remedy!("write both into [cluster], and try again"))
+            }
+            RestartError::ReloadNeeded(_) => {
+                (exit_code::UNSAFE, remedy!("apply them without a stop: {}", Tierce::ConfigReload))
             }
             RestartError::SmallMtu(_) => {
                 (exit_code::UNSAFE, remedy!("raise the path's MTU to 1280, and try again"))
@@ -272,6 +277,11 @@ async fn check_active_agent(
     active.try_for_each(|(name, status)| check_active_ticket(name, status, &config, new_config))
 }
 
+fn differs_only_in_addresses_or_names(old: &TicketConfig, new: &TicketConfig) -> bool {
+    let (addresses, dns) = (new.addresses.clone(), new.dns.clone());
+    old != new && *new == TicketConfig { addresses, dns, ..old.clone() }
+}
+
 fn check_active_ticket(
     name: &str,
     status: &LocalTicketStatus,
@@ -281,6 +291,12 @@ fn check_active_ticket(
     let ticket = old.ticket(name);
     if status.phase != RunPhase::Running {
         Err(RestartError::InTransition(name.to_owned()))
+    } else if !status.has_pending_settings
+        && ticket
+            .zip(new.ticket(name))
+            .is_some_and(|(a, b)| differs_only_in_addresses_or_names(a, b))
+    {
+        Err(RestartError::ReloadNeeded(name.to_owned()))
     } else if status.has_pending_settings || ticket != new.ticket(name) {
         // The next agent would probe with the new settings, and could miss what runs.
         Err(RestartError::SettingsChanged(name.to_owned()))
@@ -313,6 +329,16 @@ mod tests {
         check_settings(&lan, &pinned).unwrap();
         check_settings(&pinned, &lan).unwrap();
         assert!(check_settings(&lan, &wan).is_err() && check_settings(&wan, &lan).is_err());
+    }
+
+    #[test]
+    fn changed_address_needs_only_a_reload() {
+        let old: Config = toml::from_str(crate::VALID_TEST_CONFIG).unwrap();
+        let mut new = old.clone();
+        new.tickets[0].addresses.push(toml::from_str("ip = '192.0.2.77'").unwrap());
+        let status = LocalTicketStatus { phase: RunPhase::Running, ..Default::default() };
+        let result = check_active_ticket(&old.tickets[0].name, &status, &old, &new);
+        assert!(matches!(result, Err(RestartError::ReloadNeeded(_))));
     }
 
     #[test]

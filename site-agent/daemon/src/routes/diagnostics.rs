@@ -1,5 +1,6 @@
 //! Builds route views for operators, and runs the preflight checks of routes and the kernel gate.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use tierce_config::speakers::RouteConfigError;
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_routing::{
-    Diagnostic, DiagnosticSubject, PreflightGrade, RouteDrift, RouteStatus, preflight,
+    Diagnostic, DiagnosticSubject, PreflightGrade, RouteDrift, RouteStatus, SessionState, preflight,
 };
 use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
+
+const BFD_CHECK_NAME: &str = "BFD";
 
 fn describe_speaker(route: &RouteConfig) -> String {
     match route {
@@ -42,6 +45,7 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
     let name = match &subject {
         DiagnosticSubject::Backend => "speaker",
         DiagnosticSubject::Peer(peer) => peer,
+        DiagnosticSubject::Bfd => BFD_CHECK_NAME,
         DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) | DiagnosticSubject::Query => {
             "routing daemon"
         }
@@ -63,6 +67,14 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         PreflightGrade::Weak => Check::new(name, CheckOutcome::Weak(path_lost_finding(text))),
         PreflightGrade::Bad => Check::new(name, CheckOutcome::Bad(path_lost_finding(text))),
     }
+}
+
+/// Returns one warning for each router whose BFD stays down. That is no fault, because the routes
+/// work, and the hold time still removes those of a silent site.
+pub(crate) fn bfd_warnings<'a>(routes: impl Iterator<Item = &'a RouteView>) -> BTreeSet<Finding> {
+    let checks =
+        routes.flat_map(|route| &route.checks).filter(|check| check.name == BFD_CHECK_NAME);
+    checks.map(|check| path_lost_finding(check.text().to_owned())).collect()
 }
 
 /// Tests, in a private network namespace, whether this kernel shuts a gate by itself when its lease
@@ -97,6 +109,7 @@ pub(super) fn route_view(route: &RouteConfig, status: RouteStatus) -> RouteView 
         up: peer.is_up(),
         metric: peer.advertised_metric,
         state: peer.session.to_string(),
+        lacks_address_family: matches!(peer.session, SessionState::FamilyNotNegotiated),
         name: peer.name,
     });
     RouteView {
@@ -159,4 +172,27 @@ pub fn required_daemon_config(route: &RouteConfig) -> Option<Result<String, Rout
     let RouteConfig::Router(router) = route else { return None };
     let prefix = route.prefix();
     Some(router.to_daemon_config().map(|config| config.daemon.required_config_lines(prefix)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::local_ticket_fault;
+    use crate::runner::{LocalTicketStatus, RunPhase};
+
+    #[test]
+    fn bfd_down_gives_one_warning_and_no_fault() {
+        let checks = [DiagnosticSubject::Bfd, DiagnosticSubject::Backend].map(|subject| {
+            let text = format!("{subject:?}");
+            diagnostic_to_check(&Diagnostic { grade: PreflightGrade::Weak, subject, text }, &[])
+        });
+        let route = RouteView { checks: checks.to_vec(), ..RouteView::default() };
+        for phase in [RunPhase::Stopped, RunPhase::Running] {
+            let routes = vec![route.clone(); 2];
+            let status = LocalTicketStatus { phase, routes, ..LocalTicketStatus::default() };
+            let expected = BTreeSet::from([path_lost_finding("Bfd".to_owned())]);
+            assert_eq!(bfd_warnings(status.routes.iter()), expected);
+            assert_eq!(local_ticket_fault(&status, None), None);
+        }
+    }
 }

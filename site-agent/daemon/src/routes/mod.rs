@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
+pub(crate) use diagnostics::bfd_warnings;
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 
 pub use tierce_config::speakers::RouteConfigError;

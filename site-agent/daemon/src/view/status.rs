@@ -38,6 +38,7 @@ impl AgentSnapshot {
         warnings.extend(self.future_certificate_warning());
         warnings.extend(member_state.awaits_previous_lease.then(describe_wait_after_boot));
         warnings.extend(self.unfinished_removal_warning());
+        warnings.extend(crate::routes::bfd_warnings(tickets.iter().flat_map(|t| &t.routes)));
         warnings.extend(super::differences::difference_warnings(&differences));
         let compared_sites = &self.local.site_comparison.sites;
         StatusView {

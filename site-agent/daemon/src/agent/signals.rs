@@ -1,0 +1,91 @@
+//! Merges signals and the other requests to stop, reload or restart the agent into one stream.
+
+use std::time::Duration;
+
+use nix::sys::signal::{
+    SigHandler,
+    Signal::{SIGHUP, SIGINT, SIGTERM},
+};
+use tierce_api::control::RestartMode;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use super::ExitAction;
+use super::site_file::ApplyRequest;
+use super::site_stop::SiteStop;
+
+pub(super) struct SignalListener {
+    sigterm: Signal,
+    sigint: Signal,
+    sighup: Signal,
+    accepted_restart: watch::Receiver<Option<RestartMode>>,
+    /// Has a sender only on the nodes of a site.
+    pub(super) site_files: mpsc::Receiver<Box<ApplyRequest>>,
+    pub(super) site_stop: SiteStop,
+}
+
+/// How long a signal may take to get from tokio's signal handler to `SignalListener::recv`.
+const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
+
+pub(super) enum SignalAction {
+    Terminate,
+    Reload,
+    ApplySiteFile(Box<ApplyRequest>),
+    Restart(ExitAction),
+}
+
+impl SignalListener {
+    pub(super) fn new() -> std::io::Result<Self> {
+        Ok(Self {
+            sigterm: signal(SignalKind::terminate())?,
+            sigint: signal(SignalKind::interrupt())?,
+            sighup: signal(SignalKind::hangup())?,
+            accepted_restart: crate::control::restart::subscribe(),
+            site_files: mpsc::channel(1).1,
+            site_stop: SiteStop::disabled(),
+        })
+    }
+
+    pub(super) async fn recv(&mut self) -> SignalAction {
+        loop {
+            let action = self.recv_undelayed().await;
+            if !matches!(action, SignalAction::Terminate) || !self.site_stop.announce_leave() {
+                return action;
+            }
+        }
+    }
+
+    async fn recv_undelayed(&mut self) -> SignalAction {
+        tokio::select! {
+            _ = self.sigterm.recv() => SignalAction::Terminate,
+            _ = self.sigint.recv() => SignalAction::Terminate,
+            Some(()) = self.site_stop.leave_permit.recv() => SignalAction::Terminate,
+            _ = self.sighup.recv() => SignalAction::Reload,
+            Some(request) = self.site_files.recv() => SignalAction::ApplySiteFile(request),
+            _ = self.accepted_restart.changed() => match *self.accepted_restart.borrow() {
+                Some(RestartMode::Exit) => SignalAction::Restart(ExitAction::ExitForRestart),
+                _ => SignalAction::Restart(ExitAction::Restart),
+            },
+        }
+    }
+
+    /// Call this before the process restarts itself. Returns true if a termination signal is
+    /// pending. Afterwards SIGTERM and SIGINT kill the process, and SIGHUP is ignored.
+    pub(super) async fn uninstall_and_poll_termination(mut self) -> bool {
+        for (signal, handler) in [
+            (SIGTERM, SigHandler::SigDfl),
+            (SIGINT, SigHandler::SigDfl),
+            (SIGHUP, SigHandler::SigIgn),
+        ] {
+            // SAFETY: neither handler runs any code of this process.
+            let _ = unsafe { nix::sys::signal::signal(signal, handler) };
+        }
+        while let Ok(action) = timeout(SIGNAL_DELIVERY_TIMEOUT, self.recv()).await {
+            if let SignalAction::Terminate = action {
+                return true;
+            }
+        }
+        self.site_stop.is_node_leaving()
+    }
+}

@@ -86,6 +86,13 @@ impl<'a> RegistryMembership<'a> {
         self.registry.load_enrolled_resource(&self.spec.id).ok().flatten()
     }
 
+    /// Returns `true` if the lease of one of the resource's tickets requires its stop now.
+    pub(crate) fn is_lease_ending(self) -> bool {
+        let tickets = self.load_registry_entry().into_iter().flat_map(|entry| entry.tickets);
+        let mut leases = tickets.filter_map(|name| self.registry.ticket_dir(&name).read_lease());
+        leases.any(|lease| lease.stop_at <= boottime())
+    }
+
     pub(crate) fn default_observation(self) -> ContainmentObservation {
         let is_unit = self.settings.agent_unit_name(&self.spec.agent).is_some();
         ContainmentObservation { is_unit, ..ContainmentObservation::default() }

@@ -8,7 +8,8 @@ use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
 use super::cleanup::{
-    PendingStopCommands, failed_stop_reason, has_cleanup_unit, may_have_failed_unrepeatable_stop,
+    PendingStopCommands, defer_stop_commands, failed_stop_reason, has_cleanup_unit,
+    may_have_failed_unrepeatable_stop,
 };
 use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
@@ -17,6 +18,7 @@ use super::unit::{ExecCommand, Unit, mount_point};
 use super::{escape, mounts, permit, scopes};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
+use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::Action;
@@ -119,6 +121,7 @@ pub(super) async fn stop_group(
     manager: &ManagerProxy,
     group: &UnitGroup,
     cleanup: PendingStopCommands<'_>,
+    membership: RegistryMembership<'_>,
 ) -> zbus::Result<Outcome> {
     if let Err(error) = Box::pin(cleanup.update_cleanup_units(manager, group)).await {
         return Ok(Outcome::with_reason(
@@ -132,7 +135,11 @@ pub(super) async fn stop_group(
     }
     let (root, mut job) = (&group.root().name, "done".to_owned());
     for mut batch in group.stop_batches() {
-        batch.retain(|unit| cleanup.missing_commands_reason(unit).is_none());
+        // A masked unit waits for the return of its stop commands, but not beyond its lease.
+        batch.retain(|unit| {
+            cleanup.missing_commands_reason(unit).is_none()
+                || membership.is_lease_ending() && defer_stop_commands(&unit.name).is_ok()
+        });
         let jobs: Vec<_> = batch.iter().map(|unit| manager.stop_unit(&unit.name)).collect();
         for (result, unit) in join_all(jobs).await.into_iter().zip(batch) {
             if unit.name == *root && (result.is_ok() || !unit.is_down() || unit.has_job()) {

@@ -74,6 +74,11 @@ pub(super) fn has_cleanup_unit(unit: &str) -> bool {
     cleanup_unit_path(unit).exists()
 }
 
+/// Creates an empty cleanup unit. A later stop fills it, once the files of `unit` are back.
+pub(super) fn defer_stop_commands(unit: &str) -> io::Result<()> {
+    fs::write(cleanup_unit_path(unit), "")
+}
+
 pub(super) fn failed_stop_reason(unit: &str) -> String {
     format!(
         "a stop command of {unit} has failed; fix it, or stop the service by hand and type: \
@@ -130,8 +135,8 @@ impl PendingStopCommands<'_> {
             .then(|| failed_stop_reason(&unit.name))
     }
 
-    /// Explains why a unit must not stop while it is masked or its file is missing: systemd would
-    /// report success without a stop command. If the lease ends first, the guard ends the unit.
+    /// Explains why a stop proves nothing while the unit is masked or its file is missing: systemd
+    /// reports success without a stop command.
     pub(super) fn missing_commands_reason(self, unit: &Unit) -> Option<String> {
         let (name, state) = (&unit.name, &unit.properties.load_state);
         let may_have_effects = || {

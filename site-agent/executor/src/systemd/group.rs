@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::cleanup::has_cleanup_unit;
 use super::manager::ManagerProxy;
 use super::permit;
 use super::unit::{Unit, is_system_unit_name, split_stem_and_type};
@@ -257,7 +258,7 @@ impl GroupDiscovery<'_> {
             let unit = self.manager.load_unit(name).await?;
             let is_foreign =
                 permit::path_required_by(&unit).is_some_and(|path| !own_permits.contains(path));
-            let exists = unit.is_loaded() || !unit.is_down();
+            let exists = unit.is_loaded() || !unit.is_down() || has_cleanup_unit(name);
             // An early-boot socket normally counts as a system unit. It still joins the group if it
             // activates a member, because its connections need the egress rule too.
             let activates_member = unit.properties.triggers.iter().any(|name| group.contains(name));

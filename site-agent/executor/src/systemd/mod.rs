@@ -372,7 +372,9 @@ impl SystemdClient {
         }
         match action {
             Action::Start => actions::start_group(&manager, &group).await,
-            Action::Stop => actions::stop_group(&manager, &group, cleanup).await,
+            Action::Stop => {
+                actions::stop_group(&manager, &group, cleanup, request.membership).await
+            }
             Action::Monitor => {
                 // Save a baseline for a running unit that Tierce has not started. Without one, the
                 // unit's skipped stop commands would not be run after a crash.

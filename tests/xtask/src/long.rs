@@ -161,7 +161,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         "runs slow tests with pcs, CTDB, Redis and routers",
         |cx| {
             let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-            let filter = "test(/^(compat|lab|samba|cluster::(ctdb|pacemaker|redis))::/)";
+            let filter = "test(/^(compat|lab|monitor|samba|cluster::(ctdb|pacemaker|redis))::/)";
             nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
         },
     ),

@@ -42,6 +42,7 @@ fn node_and_resource_states(doc: &Document) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "a minute"]
 fn status_xml_matches_real_crm_mon_in_most_cases() {
     if !has_programs(&["crm_mon"]) {
         return;

@@ -8,6 +8,7 @@ use super::ReplicationScenario;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 #[test]
+#[ignore = "half a minute"]
 fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     let settings = "max-loss = \"0\"\nrejoin = \"rewind\"";
     let Some(mut scenario) = ReplicationScenario::start("postgresql", settings) else { return };

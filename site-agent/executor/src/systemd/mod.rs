@@ -230,7 +230,11 @@ impl SystemdClient {
         let ping = Box::pin(async {
             sleep(limit / 2).await;
             let query = async { self.connect().await?.load_unit(unit).await };
-            is_hung = timeout(limit / 4, query).await.is_err();
+            is_hung = match timeout(limit / 4, query).await {
+                // The monitor of an active unit waits for nothing but systemd.
+                Ok(Ok(root)) => action == Action::Monitor && root.is_active(),
+                Ok(Err(_)) | Err(_) => true,
+            };
             std::future::pending().await
         });
         let mut outcome = tokio::select! {

@@ -427,7 +427,10 @@ impl Executor {
             UnitActionRequest { settings, unit: &unit, action, context, containment, membership };
         let outcome = self.0.systemd.run_action(request, timeout, interrupted.as_mut()).await;
         if settings.wraps_init_script(&spec.agent, &unit) {
-            let timeout = timeout.saturating_sub(outcome.duration);
+            // A slow systemd can use up the timeout, which must not fail a healthy service.
+            let is_recurring_monitor = action == Action::Monitor && !context.is_probe;
+            let minimum = if is_recurring_monitor { timeout / 4 } else { Duration::ZERO };
+            let timeout = timeout.saturating_sub(outcome.duration).max(minimum);
             return verify_with_init_script(
                 settings,
                 spec,

@@ -98,6 +98,7 @@ static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
             "wal-keep-size",
             "slot-keep-size",
             "unlogged-tables",
+            "local-port",
         ],
     },
     BuiltinDriver {

@@ -10,6 +10,7 @@ use crate::slots::{CANNOT_FOLLOW, Slot};
 use crate::{Postgresql, rejoin};
 
 const MIN_VERSION: u32 = 14;
+const DEFAULT_PORT: u16 = 5432;
 pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on for each change of role";
 
 /// What the replication role needs in the database `postgres` for a rewind.
@@ -90,10 +91,44 @@ pub(crate) fn find_setting_problems(settings: &Configuration, other_copies: usiz
     problems
 }
 
+/// Returns `None` unless `address` plainly has one port. A service file may name any.
+fn parse_port(address: &str) -> Option<u16> {
+    let text = address.split('=').map(str::trim).collect::<Vec<_>>().join("=");
+    let value = |key: &str| text.split_whitespace().rev().find_map(|word| word.strip_prefix(key));
+    match value("port=") {
+        Some(port) => port.trim_matches('\'').parse().ok(),
+        None => (!text.is_empty() && value("service=").is_none()).then_some(DEFAULT_PORT),
+    }
+}
+
+/// Nobody connects to a standby, so a wrong port in its `address` would show only after a failover.
+/// A forwarded port may be closed to this machine, so the operator declares it with `local_port`.
+pub(crate) fn find_port_problem(
+    address: &str,
+    server_port: u16,
+    local_port: Option<u16>,
+) -> Option<String> {
+    let listed = parse_port(address)?;
+    (listed != server_port && local_port != Some(server_port)).then(|| {
+        format!(
+            "PostgreSQL has port {server_port}, but `sites` sends the other copies to port \
+             {listed}; correct one of them, or set the parameter local-port={server_port} if a \
+             proxy or NAT forwards the port"
+        )
+    })
+}
+
 impl Postgresql {
     pub(crate) async fn find_problems(&self) -> Result<Vec<String>> {
         let settings = self.operator_configuration()?;
         let mut problems = find_setting_problems(&settings, self.spec.other_copies().count());
+        // The file decides at the next start. Without a line there, a unit may set PGPORT.
+        let port = settings.get("port").and_then(|port| port.parse::<u16>().ok());
+        if let Some(port) = port.or_else(|| self.server.lock_file().map(|lock| lock.port))
+            && let Some(address) = self.spec.addresses.get(&self.spec.local_copy)
+        {
+            problems.extend(find_port_problem(address, port, self.params.local_port));
+        }
         problems.extend(rejoin::layout_problems(&self.server.directory));
         if self.server.version().is_some_and(|version| version < MIN_VERSION) {
             problems.push(format!("Tierce needs PostgreSQL {MIN_VERSION} or later"));

@@ -20,6 +20,8 @@ pub(crate) struct Params {
     pub(crate) wal_keep_bytes: u64,
     pub(crate) slot_keep_bytes: u64,
     pub(crate) may_discard_unlogged_tables: bool,
+    /// The server's port, if a proxy or NAT gives it another one in `sites`.
+    pub(crate) local_port: Option<u16>,
 }
 
 impl Params {
@@ -65,6 +67,7 @@ impl Params {
             matches!(unlogged_tables, None | Some("discard")),
             "params.unlogged-tables must be \"discard\""
         );
+        let local_port = spec.param("local-port").map(str::parse::<u16>).transpose();
         Ok(Self {
             config_file: spec.param("config-file").map_or(config_file, PathBuf::from),
             log: spec.param("log").map_or_else(|| sibling(directory, "log"), PathBuf::from),
@@ -73,6 +76,7 @@ impl Params {
             wal_keep_bytes: size("wal-keep-size", "1GB")?,
             slot_keep_bytes: size("slot-keep-size", "16GB")?,
             may_discard_unlogged_tables: unlogged_tables.is_some(),
+            local_port: local_port.context("params.local-port must be a port such as 5432")?,
         })
     }
 }

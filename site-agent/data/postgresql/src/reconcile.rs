@@ -36,10 +36,11 @@ impl Postgresql {
         }
         let archive = self.reconcile_archive(&status);
         let settings = self.reconcile_settings(&session, &status).await;
+        let fallback = self.reconcile_fallback().await;
         let slots = self.reconcile_slots(&session, &status).await;
         let readiness = self.report_readiness(&session, &status).await;
         let replay = self.unblock_replay(&session, &status).await;
-        archive.and(settings).and(slots).and(readiness).and(replay)
+        archive.and(settings).and(fallback).and(slots).and(readiness).and(replay)
     }
 
     pub(crate) fn set_warning(&self, kind: WarningKind, text: Option<String>) {

@@ -1,9 +1,9 @@
 //! Keeps Tierce's settings in files, so that they apply whoever starts the server (O6).
 //!
-//! `postgresql.conf` includes `postgresql.tierce.conf`, which includes a file below `/run`. Only
-//! that last file names the upstream and the standby, so no backup has these names (O4).
+//! `postgresql.conf` includes `postgresql.tierce.conf`, which includes two files below `/run`. Only
+//! one of them has the upstream and the standby, so no backup has these names (O4).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tierce_driver_api::Result;
 use tierce_sys::fs::AtomicWrite;
@@ -41,20 +41,36 @@ fn owned_names() -> impl Iterator<Item = &'static str> {
     FIXED_SETTINGS.into_iter().map(|(name, _)| name).chain(["wal_keep_size"])
 }
 
+const FALLBACK_FILE: &str = "fallback.tierce.conf";
+
+/// Returns true if the operator's standby names follow Tierce's files, so that
+/// `ALTER SYSTEM RESET ALL` would uncover them instead of the fallback.
+pub(crate) fn is_fallback_overridden(all: &Configuration) -> bool {
+    all.0
+        .iter()
+        .rev()
+        .take_while(|entry| !entry.file.to_string_lossy().ends_with(".tierce.conf"))
+        .any(|entry| entry.name == SYNCHRONOUS_STANDBYS && !entry.file.ends_with(AUTO_CONF))
+}
+
+/// Returns true if the file has changed. The write needs no disk and no other thread, so a
+/// cancelled action cannot overwrite what a later one has set.
+fn write_runtime_file(file: &Path, text: &str) -> Result<bool> {
+    let differs = !std::fs::read_to_string(file).is_ok_and(|old| old == text);
+    if differs {
+        AtomicWrite::volatile().write(file, text)?;
+    }
+    Ok(differs)
+}
+
 impl Postgresql {
     pub(crate) async fn upstream_file(&self) -> Result<PathBuf> {
         Ok(self.server.helper.runtime_dir().await?.join("upstream.tierce.conf"))
     }
 
-    /// Returns true if the file has changed. The write needs no disk and no other thread, so a
-    /// cancelled action cannot overwrite what a later one has set.
+    /// Returns true if the file has changed.
     pub(crate) async fn write_upstream_file(&self, text: &str) -> Result<bool> {
-        let file = self.upstream_file().await?;
-        let differs = !std::fs::read_to_string(&file).is_ok_and(|old| old == text);
-        if differs {
-            AtomicWrite::volatile().write(&file, text)?;
-        }
-        Ok(differs)
+        write_runtime_file(&self.upstream_file().await?, text)
     }
 
     fn settings_file(&self) -> PathBuf {
@@ -68,13 +84,22 @@ impl Postgresql {
         Ok(all)
     }
 
-    /// Returns true if the files that Tierce writes make commits wait for a standby.
-    fn has_named_standbys(&self) -> bool {
-        let files = [self.server.directory.join(AUTO_CONF), self.settings_file()];
-        Configuration::read(&self.params.config_file, &self.server.directory).is_ok_and(|all| {
-            all.entry(SYNCHRONOUS_STANDBYS)
-                .is_some_and(|entry| !entry.value.is_empty() && files.contains(&entry.file))
-        })
+    /// Sets what `ALTER SYSTEM RESET ALL` uncovers. With `must_wait`, commits then wait until the
+    /// agent names the standby again, where PostgreSQL's default would acknowledge them without it.
+    pub(crate) async fn write_fallback(&self, must_wait: bool) -> Result<()> {
+        let file = self.server.helper.runtime_dir().await?.join(FALLBACK_FILE);
+        let line = format_line(SYNCHRONOUS_STANDBYS, NO_TICKET);
+        write_runtime_file(&file, if must_wait { line.as_str() } else { "" }).map(drop)
+    }
+
+    /// Keeps the fallback while the files that Tierce writes make commits wait for a standby.
+    pub(crate) async fn reconcile_fallback(&self) -> Result<()> {
+        let all = Configuration::read(&self.params.config_file, &self.server.directory)?;
+        let must_wait = all.entry(SYNCHRONOUS_STANDBYS).is_some_and(|entry| {
+            !entry.value.is_empty()
+                && (entry.file.ends_with(AUTO_CONF) || entry.file.ends_with(FALLBACK_FILE))
+        });
+        self.write_fallback(must_wait).await
     }
 
     /// Writes Tierce's file, and sees to it that nothing overrides it. `session` is `None` if the
@@ -85,22 +110,22 @@ impl Postgresql {
             // The server would log each look for a missing file.
             self.write_upstream_file("").await?;
         }
+        let fallback_file = own_files[1].with_file_name(FALLBACK_FILE);
+        if !fallback_file.exists() {
+            write_runtime_file(&fallback_file, "")?;
+        }
         let mut text = HEADER.to_owned();
         text.extend(FIXED_SETTINGS.map(|(name, value)| format_line(name, value)));
         text += &format_line("wal_keep_size", &format!("{}MB", self.params.wal_keep_bytes >> 20));
         let alter_system = (self.server.version() >= Some(17)).then_some(ALLOW_ALTER_SYSTEM);
         text.extend(alter_system.map(|name| format_line(name, "on")));
-        // `ALTER SYSTEM RESET ALL` uncovers this value. Commits then wait until the agent names the
-        // standby again, where PostgreSQL's default would acknowledge them without it.
-        if self.has_named_standbys() {
-            text += &format_line(SYNCHRONOUS_STANDBYS, NO_TICKET);
-        }
+        text += &format_line("include_if_exists", &fallback_file.to_string_lossy());
         text += &format_line("include_if_exists", &own_files[1].to_string_lossy());
         let mut has_changed = conf_file::edit(&own_files[0], |_| text.into_bytes()).await?;
 
         let all = Configuration::read(&self.params.config_file, &self.server.directory)?;
         let is_own = |name| all.entry(name).is_some_and(|entry| own_files.contains(&entry.file));
-        if !owned_names().chain(alter_system).all(is_own) {
+        if !owned_names().chain(alter_system).all(is_own) || is_fallback_overridden(&all) {
             self.remove_overrides(&all, session).await?;
             has_changed = true;
         }

@@ -9,7 +9,7 @@ use tierce_tests::fuzz;
 use tierce_ticket::data::CopyRole;
 
 use crate::archive::expand_command;
-use crate::check::find_setting_problems;
+use crate::check::{find_port_problem, find_setting_problems};
 use crate::conf_file::{AUTO_CONF, Configuration, format_line, parse_line, parse_size, without};
 use crate::control::{ControlData, LockFile, limits_above};
 use crate::fork_segment::parse_last_fork;
@@ -17,6 +17,7 @@ use crate::lsn::Lsn;
 use crate::observe::{ServerStatus, WalSender, classify_refusal};
 use crate::readiness::parse_rejection;
 use crate::session::parse_column;
+use crate::settings::is_fallback_overridden;
 use crate::shutdown::ShutdownWork;
 use crate::slots::SlotRole::{DetachedStandby, Primary, StreamingStandby};
 use crate::slots::{Slot, SlotChange, SlotPolicy, awaited_slots, slot_name};
@@ -238,6 +239,33 @@ fn check_refuses_settings_that_break_a_failover() {
     ] {
         let name = text.split(' ').next().unwrap();
         assert!(matches!(&problems(text)[..], [problem] if problem.contains(name)), "{text}");
+    }
+}
+
+#[test]
+fn check_refuses_another_port_unless_it_is_forwarded() {
+    for (address, local_port, is_refused) in [
+        ("host=a port=5433", None, false),
+        ("host=a port=1 port = '5433'", None, false),
+        ("host=a port=5432", None, true),
+        ("host=a", None, true),
+        ("host=a port=6000", Some(5433), false),
+        ("host=a port=6000", Some(5432), true),
+        ("host=a,b port=6000,5433", None, false),
+        ("service=a", None, false),
+    ] {
+        assert_eq!(find_port_problem(address, 5433, local_port).is_some(), is_refused, "{address}");
+    }
+}
+
+#[test]
+fn only_a_later_line_of_the_operator_overrides_the_fallback() {
+    let (names, include) = ("synchronous_standby_names = ''\n", "include 'a.tierce.conf'\n");
+    for (lines, is_overridden) in [([names, include], false), ([include, names], true)] {
+        let main = lines.concat();
+        let files =
+            [("main", main.as_str()), ("a.tierce.conf", "hot_standby on"), (AUTO_CONF, names)];
+        assert_eq!(is_fallback_overridden(&read_configuration(&files)), is_overridden, "{main}");
     }
 }
 

@@ -17,9 +17,10 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::rc::Rc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -36,7 +37,7 @@ use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_lis
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
 use crate::standby::ReaderPolicy;
-use crate::status::{FILTER_PROBLEM, LogRecord, ServerStatus};
+use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
 
 /// While this file is missing, the server has not been promoted since the driver started it.
 const PROMOTED_FILE: &str = "tierce.promoted";
@@ -48,6 +49,13 @@ struct CachedOptions {
     options: Options,
 }
 
+/// What the sessions with one server process share. Each process creates the socket anew.
+#[derive(Default)]
+struct ServerProcess {
+    socket_time: (i64, i64),
+    row_cache: Rc<RefCell<CopyRowCache>>,
+}
+
 pub struct Mariadb {
     spec: StoreSpec,
     settings: Settings,
@@ -55,6 +63,7 @@ pub struct Mariadb {
     /// One for `observe` and one for actions, so that both work on a full server.
     idle_sessions: RefCell<Vec<Session>>,
     cached_options: RefCell<CachedOptions>,
+    process: RefCell<ServerProcess>,
 }
 
 impl Mariadb {
@@ -68,11 +77,16 @@ impl Mariadb {
         let Settings { socket, user, directory, .. } = &self.settings;
         let name = socket.display().to_string();
         let mut session = Session::connect(socket, user).await.context(name.clone())?;
+        let socket_time = socket.metadata().map(|file| (file.mtime(), file.mtime_nsec()))?;
         let answer = session.run(&["select @@datadir directory"]).await?;
         ensure!(
             is_same_file(Path::new(answer.text("directory")), directory),
             "the server at {name} has another data directory"
         );
+        if self.process.borrow().socket_time != socket_time {
+            self.process.replace(ServerProcess { socket_time, row_cache: Rc::default() });
+        }
+        session.row_cache = Rc::clone(&self.process.borrow().row_cache);
         Ok(session)
     }
 
@@ -197,6 +211,7 @@ impl Driver for Mariadb {
             helper,
             idle_sessions: RefCell::default(),
             cached_options: RefCell::default(),
+            process: RefCell::default(),
         })
     }
 
@@ -253,11 +268,21 @@ impl Driver for Mariadb {
             let _ = self.with_session(async |_| Ok(())).await;
             session.run(&[RESTORE_DURABILITY]).await?;
             let status = self.read_status(session).await?;
+            self.record_new_domains(&status).await?;
             // After a restart, acknowledged commits may be only in the relay log. The copy cannot
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
             if source.is_some_and(|source| !source.is_applying && source.error.is_empty()) {
                 self.stop_following(session, ReaderPolicy::Wait).await?;
+            }
+            // If the proof is missing, `synchronize` writes the row.
+            if status.is_row_outdated
+                && !status.is_read_only
+                && !status.is_locked
+                && (status.has_proof() || !status.semi_sync.is_enabled)
+            {
+                let update = status.row_update(&status.committed_proof);
+                self.commit_row(self.take_session().await?, update).await?;
             }
             // The ledger drops the standby before the agent switches semi-sync off (D6).
             if !status.is_read_only && !status.semi_sync.is_enabled {

@@ -10,6 +10,7 @@ use tierce_driver_api::{Context as _, Result, Urgency, ensure};
 use tokio::time::timeout;
 
 use crate::session::{AWAITS_STANDBY, DRIVER_USER, Session, WRITES_COMMIT, quote};
+use crate::setup::CREATE_COPY_TABLE;
 use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
 use crate::tools::RemoteServer;
 use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
@@ -61,10 +62,24 @@ impl Mariadb {
         write_file(&self.settings.directory.join(LOG_RECORD_FILE), record.encode()).await
     }
 
+    /// The server keeps no trace of a deleted domain, so only this record can reveal one.
+    pub(crate) async fn record_new_domains(&self, status: &ServerStatus) -> Result<()> {
+        let created_at = status.log_created_at.unwrap_or(0);
+        let record =
+            status.log_record.unwrap_or_else(|| LogRecord { created_at, ..LogRecord::default() });
+        let extra_domain_count = status.logged.extra_domain_count();
+        if extra_domain_count > record.extra_domain_count {
+            self.write_log_record(LogRecord { extra_domain_count, ..record }).await?;
+        }
+        Ok(())
+    }
+
     /// Gives the connected standbys a second to apply the present log. If one needs longer, returns
     /// how many transactions it has applied meanwhile. One that cannot be asked does not count.
     pub(crate) async fn measure_catch_up(&self, status: &ServerStatus) -> Option<u64> {
-        const APPLIED: &str = "cast(substring_index(@@gtid_slave_pos, '-', -1) as signed)";
+        // The main domain is enough to estimate the rate.
+        const APPLIED: &str = "cast(substring_index(regexp_substr(@@gtid_slave_pos,
+            concat('(^|,)', @@gtid_domain_id, '-[0-9-]+')), '-', -1) as signed)";
         let wait = format!(
             "set @before = {APPLIED}; set @late = master_gtid_wait('{}', 1);
             select {APPLIED} - @before from dual where @late",
@@ -123,7 +138,8 @@ impl Mariadb {
         ensure!(!status.has_filter, FILTER_PROBLEM);
         if !self.renumber_reset_log(session, &status).await? {
             let created_at = status.log_created_at.unwrap_or(0);
-            let record = LogRecord { created_at, ..LogRecord::default() };
+            let extra_domain_count = status.logged.extra_domain_count();
+            let record = LogRecord { created_at, extra_domain_count, ..LogRecord::default() };
             if status.log_record != Some(record) {
                 self.write_log_record(record).await?;
             }
@@ -134,16 +150,25 @@ impl Mariadb {
         if position.timeline != timeline {
             // A backup's locks would block the update.
             self.end_client_sessions(session).await?;
-            let last = position.offset.max(status.logged.sequence).max(status.applied.sequence);
-            let next = last.checked_add(1).context("its sequence numbers are used up")?;
             let was_waiting = status.semi_sync.is_enabled;
             // The first transaction does not wait for a standby, because none may be there.
-            let statements = [
-                DISABLE_SEMI_SYNC,
-                &format!("set gtid_seq_no = {next}"),
+            session.run(&[DISABLE_SEMI_SYNC]).await?;
+            let last = position.offset.max(status.logged.offset()).max(status.applied.offset());
+            let next = last.checked_add(1).context("its sequence numbers are used up")?;
+            // A renumbering has removed the other domains.
+            let logged = session.status().await?.logged;
+            let sequence =
+                next.saturating_sub(logged.offset() - logged.last_in(status.domain).sequence);
+            session.run(&[&format!("set gtid_seq_no = {sequence}")]).await?;
+            if status.is_row_outdated {
+                // The old primary may have failed in the middle of a dump.
+                session.run(&["create database if not exists tierce", CREATE_COPY_TABLE]).await?;
+            }
+            let statements: [&str; 2] = [
                 &format!(
-                    "update tierce.copy
-                    set timeline = {timeline}, began = {next}, server = @@server_id"
+                    "replace tierce.copy
+                    set identity = {}, timeline = {timeline}, began = {next}, server = @@server_id",
+                    quote(&status.identity)
                 ),
                 &format!("set global rpl_semi_sync_master_enabled = {was_waiting}"),
             ];
@@ -167,9 +192,9 @@ impl Mariadb {
         if !status.semi_sync.is_enabled
             && let Some(applied) = self.measure_catch_up(&status).await
         {
-            let logged = self.with_session(Session::status).await?.logged.sequence;
+            let logged = self.with_session(Session::status).await?.logged.offset();
             // A slower standby catches up only if commits wait.
-            if applied / 2 > logged.saturating_sub(status.logged.sequence) {
+            if applied / 2 > logged.saturating_sub(status.logged.offset()) {
                 return Ok(());
             }
         }
@@ -180,11 +205,13 @@ impl Mariadb {
             self.idle_sessions.borrow_mut().push(session);
             return Ok(());
         }
+        self.commit_row(session, status.row_update(&status.expected_proof())).await
+    }
+
+    pub(crate) async fn commit_row(&self, mut session: Session, update: String) -> Result<()> {
         acquire_lock(&mut session).await?;
-        let proof = quote(&status.expected_proof());
         // This commit waits for as long as the standby is away, so it must outlive the action.
         let commit = tokio::task::spawn_local(async move {
-            let update = format!("update tierce.copy set proof = {proof} where not @@read_only");
             session.run(&[&update, RELEASE_LOCK]).await.map(|_| session)
         });
         if let Ok(outcome) = timeout(Duration::from_millis(200), commit).await {
@@ -213,7 +240,7 @@ impl Mariadb {
             .await?;
         session.end_sessions(LOG_SENDERS).await?;
         let created_at = self.read_status(session).await?.log_created_at.unwrap_or(0);
-        let record = LogRecord { created_at, base_offset: sequence, is_renumbering: false };
+        let record = LogRecord { created_at, base_offset: sequence, ..LogRecord::default() };
         self.write_log_record(record).await?;
         session.run(&["unlock tables"]).await.map(|_| true)
     }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Mariadb;
 use crate::session::{DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, quote};
 use crate::settings::{Settings, path_option};
-use crate::status::{Gtid, ServerStatus};
+use crate::status::{Gtid, GtidPosition, ServerStatus};
 use crate::tools::{RemoteServer, run_piped};
 
 pub(crate) const STAGING_SUFFIX: &str = "seeding";
@@ -176,6 +176,9 @@ impl Mariadb {
         shared_offset: u64,
         target: &Path,
     ) -> Result<u64> {
+        // An offset does not tell where each domain was at the fork.
+        ensure!(status.logged.0.len() <= 1, "it has several GTID domains, so it must be reseeded");
+        let last = status.logged.0.values().next().copied().unwrap_or_default();
         let mut session = self.take_session().await?;
         let logs = session.run(&["show binary logs"]).await?;
         let logs = logs.all("Log_name");
@@ -185,14 +188,16 @@ impl Mariadb {
                 .checked_sub(1)
                 .context("the binary log since the fork is gone, so it must be reseeded")?;
             let query = format!("select binlog_gtid_pos({}, 4) gtid", quote(&logs[first]));
-            if Gtid::parse(session.run(&[&query]).await?.text("gtid"))?.sequence <= shared_offset {
+            if GtidPosition::parse(session.run(&[&query]).await?.text("gtid"))?.offset()
+                <= shared_offset
+            {
                 break;
             }
         }
         let mut export = Command::new("mariadb-binlog");
         export
             .args(["--no-defaults", "--verbose", "--skip-gtid-strict-mode", "--start-position"])
-            .arg(Gtid { sequence: shared_offset, ..status.logged }.encode())
+            .arg(Gtid { sequence: shared_offset, ..last }.encode())
             .args(logs[first..].iter().map(|log| self.settings.directory.join(log)))
             .stdin(Stdio::null())
             .stdout(File::options().write(true).truncate(true).open(target)?);

@@ -1,7 +1,9 @@
 //! A connection to the local server, and the queries that read its state.
 
+use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
@@ -9,7 +11,7 @@ use mysql_async::{Conn, IoError, OptsBuilder, Row, ServerError, Value};
 use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{Error, Result};
 
-use crate::status::{Columns, ServerStatus};
+use crate::status::{Columns, CopyRowCache, ServerStatus, drops_copy_table};
 
 /// Overrides the server's defaults, which are meant for applications.
 pub(crate) const SESSION_SETTINGS: &str = "set max_statement_time = 0, tx_read_only = 0, \
@@ -24,10 +26,9 @@ pub(crate) const WRITES_COMMIT: &str = "state in ('Commit', 'Waiting for someone
 pub(crate) const AWAITS_STANDBY: &str = "state like 'Waiting for semi-sync ACK%'";
 
 /// Selects why a dump would not be a true copy.
-pub(crate) const DUMP_PROBLEMS: &str = "select 'it has several GTID domains' problem from dual
-        where @@gtid_binlog_pos like '%,%'
-    union select concat('only InnoDB is supported, and ', table_schema, '.', table_name,
-        ' uses ', engine) from information_schema.tables where engine <> 'InnoDB'
+pub(crate) const DUMP_PROBLEMS: &str = "select
+        concat('only InnoDB is supported, and ', table_schema, '.', table_name, ' uses ', engine)
+        problem from information_schema.tables where engine <> 'InnoDB'
         and table_schema not in ('mysql', 'sys', 'information_schema', 'performance_schema')
     union select concat('a dump rounds FLOAT to six digits; make ', table_schema, '.',
         table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
@@ -42,6 +43,7 @@ pub(crate) const DUMP_PROBLEMS: &str = "select 'it has several GTID domains' pro
 const ER_CON_COUNT_ERROR: u16 = 1040;
 const ER_NO_SUCH_THREAD: u16 = 1094;
 const ER_CANT_CREATE_THREAD: u16 = 1135;
+const ER_NO_SUCH_TABLE: u16 = 1146;
 const ER_TOO_MANY_USER_CONNECTIONS: u16 = 1203;
 const ER_LOCK_WAIT_TIMEOUT: u16 = 1205;
 const ER_STATEMENT_TIMEOUT: u16 = 1969;
@@ -88,7 +90,10 @@ fn append_row(columns: &mut Columns, row: &Row) {
 }
 
 /// Dropping a session releases its locks.
-pub(crate) struct Session(Conn);
+pub(crate) struct Session {
+    connection: Conn,
+    pub row_cache: Rc<RefCell<CopyRowCache>>,
+}
 
 impl Session {
     pub(crate) async fn connect(socket: &Path, user: &str) -> Result<Self> {
@@ -97,11 +102,12 @@ impl Session {
             .user(Some(user))
             .max_allowed_packet(Some(1 << 30))
             .init(vec![SESSION_SETTINGS, "set names utf8mb4"]);
-        Conn::new(options).await.map(Self).map_err(unwrap_error)
+        let connection = Conn::new(options).await.map_err(unwrap_error)?;
+        Ok(Self { connection, row_cache: Rc::default() })
     }
 
     pub(crate) async fn is_alive(&mut self) -> bool {
-        self.0.ping().await.is_ok()
+        self.connection.ping().await.is_ok()
     }
 
     /// Sends each statement only after the previous one has succeeded. So a cancelled action leaves
@@ -109,7 +115,7 @@ impl Session {
     pub(crate) async fn run(&mut self, statements: &[&str]) -> Result<Columns> {
         let mut columns = Columns::default();
         for &statement in statements {
-            let rows: Vec<Row> = self.0.query(statement).await.map_err(unwrap_error)?;
+            let rows: Vec<Row> = self.connection.query(statement).await.map_err(unwrap_error)?;
             for row in &rows {
                 append_row(&mut columns, row);
             }
@@ -140,7 +146,7 @@ impl Session {
         query: &str,
         mut visit: impl FnMut(&Columns) -> Result<()>,
     ) -> Result<()> {
-        let mut rows = self.0.query_iter(query).await.map_err(unwrap_error)?;
+        let mut rows = self.connection.query_iter(query).await.map_err(unwrap_error)?;
         while let Some(row) = rows.next().await.map_err(unwrap_error)? {
             let mut columns = Columns::default();
             append_row(&mut columns, &row);
@@ -177,6 +183,28 @@ impl Session {
         Ok(())
     }
 
+    /// A dump that bypasses the log rolls back only this copy, which must not be hidden.
+    async fn has_logged_drop(&mut self, cache: &CopyRowCache) -> Result<bool> {
+        if cache.log_file.is_empty() {
+            return Ok(false);
+        }
+        let logs = self.run(&["show binary logs"]).await?;
+        let mut is_found = false;
+        for log in logs.all("Log_name").iter().skip_while(|log| **log != cache.log_file) {
+            let byte = if *log == cache.log_file { cache.log_byte } else { 0 };
+            let query = format!("show binlog events in {} from {byte}", quote(log));
+            self.for_each_row(&query, |event| {
+                is_found |= drops_copy_table(event.text("Info"));
+                Ok(())
+            })
+            .await?;
+            if is_found {
+                break;
+            }
+        }
+        Ok(is_found)
+    }
+
     /// The order matters. Each value is read before those that must not be older than it.
     pub(crate) async fn status(&mut self) -> Result<ServerStatus> {
         let sessions = format!(
@@ -195,25 +223,48 @@ impl Session {
                     @@replicate_ignore_table, @@replicate_wild_do_table,
                     @@replicate_wild_ignore_table, @@replicate_rewrite_db) filter",
             &sessions,
-            "select identity, timeline, began, server, proof, @@global.server_id own_id,
+            "show global status like 'Binlog_snapshot_%'",
+        ];
+        let mut cache = self.row_cache.borrow().clone();
+        let mut columns = self.run(&queries).await?;
+        columns.pivot_variables();
+        match self.run(&["select identity, timeline, began, server, proof from tierce.copy"]).await
+        {
+            Err(error) if has_code(&error, &[ER_NO_SUCH_TABLE]) => {}
+            row => columns.0.extend(row?.0),
+        }
+        let queries = [
+            "select @@global.server_id own_id,
                 @@rpl_semi_sync_master_enabled semi_sync,
                 @@rpl_semi_sync_master_wait_no_slave and @@rpl_semi_sync_master_timeout >= 1e12
-                    and @@rpl_semi_sync_master_wait_point = 'AFTER_SYNC' always_waits
-            from tierce.copy",
+                    and @@rpl_semi_sync_master_wait_point = 'AFTER_SYNC' always_waits",
             "show global status like 'Rpl_semi_sync_%'",
             "show global status like 'Threads_connected'",
             "show slave hosts",
         ];
-        let mut columns = self.run(&queries).await?;
+        columns.0.extend(self.run(&queries).await?.0);
         // At a primary, this would wait behind commits that wait for a lost standby. It only shows
         // the filters, which cannot change after the promotion.
         if columns.flag("read_only")? {
             columns.0.extend(self.run(&["show master status"]).await?.0);
         }
-        let [names, values] =
-            ["Variable_name", "Value"].map(|name| columns.0.remove(name).unwrap_or_default());
-        columns.0.extend(names.into_iter().zip(values.into_iter().map(|value| vec![value])));
-        ServerStatus::parse(&columns)
+        columns.pivot_variables();
+        if !cache.is_drop_logged && cache.is_newer_than(&columns)? {
+            cache.is_drop_logged = self.has_logged_drop(&cache).await?;
+            let mut shared = self.row_cache.borrow_mut();
+            // Another session may have read a newer row meanwhile.
+            if shared.log_file == cache.log_file && shared.log_byte == cache.log_byte {
+                *shared =
+                    if cache.is_drop_logged { cache.clone() } else { CopyRowCache::default() };
+            }
+        }
+        let is_row_outdated = cache.correct(&mut columns)?;
+        let mut status = ServerStatus::parse(&columns)?;
+        status.is_row_outdated = is_row_outdated;
+        if !is_row_outdated {
+            self.row_cache.borrow_mut().update(&columns, &status);
+        }
+        Ok(status)
     }
 
     /// Returns the first setting or account that endangers the copy.
@@ -229,8 +280,6 @@ impl Session {
             when @@relay_log_recovery
             then 'relay_log_recovery must be off: it drops acknowledged writes'
             when not @@report_host <=> {copy} then concat('report_host must be ', {copy})
-            when @@gtid_binlog_pos like '%,%'
-            then 'it has several GTID domains, and Tierce counts only one'
             when @@slave_parallel_threads
             then 'slave_parallel_threads must be 0: workers are read-only'
             when @@event_scheduler = 'ON'

@@ -19,15 +19,17 @@ use crate::settings::{Options, Settings};
 use crate::status::Columns;
 use crate::tools::RemoteServer;
 
+pub(crate) const CREATE_COPY_TABLE: &str =
+    "create table if not exists tierce.copy (identity uuid primary key default uuid(),
+        timeline int unsigned default 1, began bigint unsigned default 0,
+        server int unsigned, proof text) engine InnoDB";
 const OPTION_FILE: &str = "/etc/mysql/mariadb.conf.d/90-tierce.cnf";
 const SHARED_OPTIONS: &str =
     include_str!("../../../../deploy/files/usr/share/tierce/mariadb/90-tierce.cnf");
 
 const CREATE_TABLE: [&str; 3] = [
     "create database if not exists tierce",
-    "create table if not exists tierce.copy (identity uuid primary key default uuid(),
-        timeline int unsigned default 1, began bigint unsigned default 0,
-        server int unsigned, proof text) engine InnoDB",
+    CREATE_COPY_TABLE,
     "insert into tierce.copy (timeline) select 1 from dual
         where not exists (select 1 from tierce.copy)",
 ];

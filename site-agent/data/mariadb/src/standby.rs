@@ -11,7 +11,7 @@ use crate::Mariadb;
 use crate::primary::DISABLE_SEMI_SYNC;
 use crate::session::{Session, quote};
 use crate::settings::{Options, split_address};
-use crate::status::{FILTER_PROBLEM, RelayLogScan};
+use crate::status::{FILTER_PROBLEM, GtidPosition, RelayLogScan};
 use crate::tools::{run_piped, tool_with_options};
 
 /// What happens to a standby's clients when its applier makes no progress, as behind their locks.
@@ -24,7 +24,11 @@ pub(crate) enum ReaderPolicy {
 const MAX_APPLIER_STALL: Duration = Duration::from_millis(500);
 
 /// `source` is the quoted name of the connection.
-async fn scan_relay_log(session: &mut Session, source: &str, applied: u64) -> Result<RelayLogScan> {
+async fn scan_relay_log(
+    session: &mut Session,
+    source: &str,
+    applied: GtidPosition,
+) -> Result<RelayLogScan> {
     let show = format!("show relaylog {source} events");
     let first = session.run(&[&format!("{show} limit 1")]).await?;
     let (stem, number) = first.text("Log_name").rsplit_once('.').context("it has no relay log")?;
@@ -92,7 +96,9 @@ impl Mariadb {
         } else if source.is_applying && source.uses_gtid {
             source.received_offset
         } else {
-            let scan = scan_relay_log(session, &name, position.offset).await?;
+            let is_log_newer = status.logged.offset() > status.applied.offset();
+            let newest = if is_log_newer { status.logged } else { status.applied };
+            let scan = scan_relay_log(session, &name, newest).await?;
             if let Some(first) = scan.first_unapplied
                 && !source.is_applying
                 && scan.last_complete_offset > position.offset
@@ -138,7 +144,8 @@ impl Mariadb {
         self.stop_following(session, ReaderPolicy::Wait).await?;
         let status = session.status().await?;
         ensure!(!status.has_filter, FILTER_PROBLEM);
-        let is_log_newer = status.logged.sequence > status.applied.sequence;
+        ensure!(!status.has_errant_domain(), "it must be reseeded: it has writes of its own");
+        let is_log_newer = status.logged.offset() > status.applied.offset();
         let newest = if is_log_newer { "@@gtid_binlog_pos" } else { "@@gtid_slave_pos" };
         let (name, host) = (quote(peer.name.as_str()), quote(host));
         let extra = self.spec.param("master-options").map_or(String::new(), |o| format!(", {o}"));

@@ -1,6 +1,7 @@
 //! Parses a server's answers, and decides what they mean.
 //!
-//! An offset is the sequence number of a GTID. The one row of the table `tierce.copy` has the
+//! An offset is the sum of the sequence numbers of all GTID domains. A standby applies the log in
+//! order, so the sum names one place in it. The one row of the table `tierce.copy` has the
 //! database's identity and its timeline. The first transaction of each timeline updates that row.
 
 use std::collections::BTreeMap;
@@ -36,6 +37,13 @@ impl Columns {
         self.text(name).parse().ok().with_context(|| format!("the server has sent no valid {name}"))
     }
 
+    /// Turns the rows of `SHOW STATUS` into columns.
+    pub(crate) fn pivot_variables(&mut self) {
+        let [names, values] =
+            ["Variable_name", "Value"].map(|name| self.0.remove(name).unwrap_or_default());
+        self.0.extend(names.into_iter().zip(values.into_iter().map(|value| vec![value])));
+    }
+
     pub(crate) fn flag(&self, name: &str) -> Result<bool> {
         Ok(self.number::<u64>(name)? != 0)
     }
@@ -49,23 +57,108 @@ pub(crate) struct Gtid {
 }
 
 impl Gtid {
-    /// Takes the last of several domains. An empty position has the sequence number 0.
-    pub(crate) fn parse(position: &str) -> Result<Self> {
+    fn parse(text: &str) -> Result<Self> {
         let parse = || {
-            let mut parts = position.rsplit(',').next()?.trim().splitn(3, '-');
+            let mut parts = text.trim().splitn(3, '-');
             Some(Self {
                 domain: parts.next()?.parse().ok()?,
                 server_id: parts.next()?.parse().ok()?,
                 sequence: parts.next()?.parse().ok()?,
             })
         };
-        let empty = position.is_empty().then(Self::default);
-        empty.or_else(parse).context("the server has sent an invalid GTID")
+        parse().context("the server has sent an invalid GTID")
     }
 
     pub(crate) fn encode(self) -> String {
         format!("{}-{}-{}", self.domain, self.server_id, self.sequence)
     }
+}
+
+/// The last GTID of each domain.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GtidPosition(pub BTreeMap<u32, Gtid>);
+
+impl GtidPosition {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let gtids = text.split_terminator(',').map(Gtid::parse);
+        gtids.map(|gtid| gtid.map(|gtid| (gtid.domain, gtid))).collect::<Result<_>>().map(Self)
+    }
+
+    pub(crate) fn offset(&self) -> u64 {
+        self.0.values().map(|gtid| gtid.sequence).fold(0, u64::saturating_add)
+    }
+
+    pub(crate) fn extra_domain_count(&self) -> usize {
+        self.0.len().saturating_sub(1)
+    }
+
+    pub(crate) fn last_in(&self, domain: u32) -> Gtid {
+        self.0.get(&domain).copied().unwrap_or_default()
+    }
+
+    fn contains(&self, gtid: Gtid) -> bool {
+        gtid.sequence <= self.last_in(gtid.domain).sequence
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        self.0.values().copied().map(Gtid::encode).collect::<Vec<_>>().join(",")
+    }
+}
+
+/// The newest row of `tierce.copy` that one server process has shown.
+///
+/// Loading a dump drops the table and brings an old row back, but the history goes on. The cache
+/// ends with the process, so it cannot hide a restored data directory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopyRowCache {
+    values: [String; 5],
+    timeline_start: u64,
+    /// Where the binary log ended before the row was read.
+    pub log_file: String,
+    pub log_byte: u64,
+    /// The log has dropped the table since then, so the other copies load the same dump.
+    pub is_drop_logged: bool,
+}
+
+impl CopyRowCache {
+    const COLUMNS: [&str; 5] = ["identity", "timeline", "began", "server", "proof"];
+
+    pub(crate) fn update(&mut self, columns: &Columns, status: &ServerStatus) {
+        if status.timeline_start >= self.timeline_start {
+            self.values = Self::COLUMNS.map(|name| columns.text(name).to_owned());
+            self.timeline_start = status.timeline_start;
+            columns.text("Binlog_snapshot_file").clone_into(&mut self.log_file);
+            self.log_byte = columns.number("Binlog_snapshot_position").unwrap_or(0);
+            self.is_drop_logged = false;
+        }
+    }
+
+    pub(crate) fn is_newer_than(&self, columns: &Columns) -> Result<bool> {
+        Ok(match columns.all("identity") {
+            [] => true,
+            [identity] if *identity == self.values[0] => {
+                columns.number::<u64>("began")? < self.timeline_start
+            }
+            _ => false,
+        })
+    }
+
+    /// Replaces a row that a logged dump has removed or rolled back. Returns whether it has.
+    pub(crate) fn correct(&self, columns: &mut Columns) -> Result<bool> {
+        if !self.is_drop_logged || !self.is_newer_than(columns)? {
+            return Ok(false);
+        }
+        for (name, value) in Self::COLUMNS.into_iter().zip(&self.values) {
+            columns.0.insert(name.to_owned(), vec![value.clone()]);
+        }
+        Ok(true)
+    }
+}
+
+/// Takes the column `Info` of `SHOW BINLOG EVENTS`.
+pub(crate) fn drops_copy_table(info: &str) -> bool {
+    (info.starts_with("use `tierce`;") && info.contains("; DROP TABLE IF EXISTS `copy`"))
+        || info.ends_with("DROP DATABASE IF EXISTS `tierce`*/")
 }
 
 /// Identifies the binary log at the last promotion or renumbering.
@@ -76,6 +169,8 @@ pub(crate) struct LogRecord {
     /// The offset at which the renumbered log begins, or 0.
     pub base_offset: u64,
     pub is_renumbering: bool,
+    /// The most GTID domains that the log has had since then, not counting the first.
+    pub extra_domain_count: usize,
 }
 
 impl LogRecord {
@@ -85,11 +180,13 @@ impl LogRecord {
             created_at: words.next()?.parse().ok()?,
             base_offset: words.next()?.parse().ok()?,
             is_renumbering: words.next()?.parse().ok()?,
+            extra_domain_count: words.next().unwrap_or("0").parse().ok()?,
         })
     }
 
     pub(crate) fn encode(self) -> String {
-        format!("{} {} {}\n", self.created_at, self.base_offset, self.is_renumbering)
+        let Self { created_at, base_offset, is_renumbering, extra_domain_count } = self;
+        format!("{created_at} {base_offset} {is_renumbering} {extra_domain_count}\n")
     }
 }
 
@@ -124,7 +221,7 @@ impl ReplicationSource {
                 && columns.text("Rpl_semi_sync_slave_status") == "ON",
             uses_gtid: columns.text("Using_Gtid") != "No",
             is_delayed: !matches!(columns.text("SQL_Delay"), "" | "0"),
-            received_offset: Gtid::parse(columns.text("Gtid_IO_Pos"))?.sequence,
+            received_offset: GtidPosition::parse(columns.text("Gtid_IO_Pos"))?.offset(),
             is_rejected,
             needs_purged_log: is_rejected && errors[1].contains("Could not find GTID state"),
             error: errors.iter().find_map(|text| text.lines().next()).unwrap_or("").to_owned(),
@@ -151,16 +248,18 @@ pub(crate) struct ServerStatus {
     pub domain: u32,
     pub log_basename: PathBuf,
     /// A transaction enters this before it is on disk, and before its changes are visible.
-    pub logged: Gtid,
-    pub applied: Gtid,
+    pub logged: GtidPosition,
+    pub applied: GtidPosition,
     committing_count: u64,
-    identity: String,
+    /// The table has lost its row or has an old one, so the values come from `CopyRowCache`.
+    pub is_row_outdated: bool,
+    pub identity: String,
     timeline: u32,
     /// The offset of the timeline's first transaction.
     timeline_start: u64,
     /// This server has begun the timeline.
     owns_timeline: bool,
-    committed_proof: String,
+    pub committed_proof: String,
     /// One of the driver's own writes is under way.
     pub is_locked: bool,
     pub has_filter: bool,
@@ -192,9 +291,10 @@ impl ServerStatus {
             server_id: columns.number("own_id")?,
             domain: columns.number("domain")?,
             log_basename: columns.text("log").into(),
-            logged: Gtid::parse(columns.text("logged"))?,
-            applied: Gtid::parse(columns.text("applied"))?,
+            logged: GtidPosition::parse(columns.text("logged"))?,
+            applied: GtidPosition::parse(columns.text("applied"))?,
             committing_count: columns.number("committing")?,
+            is_row_outdated: false,
             identity: identity.to_owned(),
             timeline: columns.number("timeline")?,
             timeline_start: columns.number("began")?,
@@ -227,13 +327,15 @@ impl ServerStatus {
     }
 
     /// `RESET MASTER` begins the sequence numbers again, so they no longer tell what a standby has.
+    /// `DELETE_DOMAIN_ID` lowers their sum, with the same effect.
     fn was_log_reset(&self) -> bool {
         self.log_record.is_some_and(|record| {
             record.is_renumbering
+                || self.logged.extra_domain_count() < record.extra_domain_count
                 || self.log_created_at.is_some_and(|time| time != record.created_at)
                 || (self.owns_timeline
                     && !self.is_read_only
-                    && self.logged.sequence < self.min_offset())
+                    && self.logged.offset() < self.min_offset())
         })
     }
 
@@ -243,12 +345,35 @@ impl ServerStatus {
     /// therefore stays the primary.
     pub(crate) fn offset_after_reset(&self) -> Option<u64> {
         (self.owns_timeline && self.was_log_reset())
-            .then(|| self.min_offset().saturating_add(RESET_GAP).max(self.logged.sequence))
+            .then(|| self.min_offset().saturating_add(RESET_GAP).max(self.logged.offset()))
+    }
+
+    /// A standby has written in another domain, which would count in place of a missing commit.
+    pub(crate) fn has_errant_domain(&self) -> bool {
+        !self.owns_timeline
+            && self.timeline_start > 0
+            && self.logged.0.values().any(|&gtid| {
+                gtid.domain != self.domain
+                    && gtid.server_id == self.server_id
+                    && !self.applied.contains(gtid)
+            })
+    }
+
+    /// Returns the statement with which a primary commits `proof`, and repairs an old row.
+    pub(crate) fn row_update(&self, proof: &str) -> String {
+        let (timeline, began) = (self.timeline, self.timeline_start);
+        let server = if self.owns_timeline { "@@server_id" } else { "server" };
+        format!(
+            "update tierce.copy
+            set timeline = {timeline}, began = {began}, server = {server}, proof = {}
+            where not @@read_only and began <= {began}",
+            crate::session::quote(proof)
+        )
     }
 
     pub(crate) fn position(&self) -> Position {
-        let (logged, applied) = (self.logged.sequence, self.applied.sequence);
-        let has_errant_writes = self.logged.server_id == self.server_id
+        let (logged, applied) = (self.logged.offset(), self.applied.offset());
+        let has_errant_writes = self.logged.last_in(self.domain).server_id == self.server_id
             && !self.owns_timeline
             && self.timeline_start > 0
             && logged > self.timeline_start
@@ -256,7 +381,7 @@ impl ServerStatus {
             && logged >= applied;
         let (timeline, offset) = if let Some(offset) = self.offset_after_reset() {
             (self.timeline, offset)
-        } else if has_errant_writes || self.was_log_reset() {
+        } else if has_errant_writes || self.has_errant_domain() || self.was_log_reset() {
             (0, logged)
         } else if self.source.as_ref().is_some_and(|source| source.is_applying) {
             (self.timeline, applied)
@@ -285,7 +410,7 @@ impl ServerStatus {
         if self.semi_sync.is_enabled && self.semi_sync.client_count > 1 {
             Some("a replica outside of Tierce acknowledges commits; switch its semi-sync off")
         } else if self.was_log_reset() {
-            Some("RESET MASTER has erased its binary log")
+            Some("RESET MASTER has erased its binary log, or a GTID domain was deleted")
         } else {
             self.has_filter.then_some(FILTER_PROBLEM)
         }
@@ -325,7 +450,7 @@ impl ServerStatus {
             }
             return observation;
         }
-        observation.written_offset = self.logged.sequence;
+        observation.written_offset = self.logged.offset();
         // MariaDB notices a dead link only when TCP gives up. And a standby that is still catching
         // up would stall the commits, so it does not count yet.
         let keeps_up = if semi_sync.is_enabled {
@@ -349,10 +474,11 @@ impl ServerStatus {
     }
 }
 
-/// Finds the transactions in a relay log that follow an offset.
+/// Finds the transactions in a relay log that follow a position.
 #[derive(Debug, Default)]
 pub(crate) struct RelayLogScan {
-    applied_offset: u64,
+    applied: GtidPosition,
+    current: GtidPosition,
     current_offset: u64,
     /// The current transaction is one statement without `BEGIN`.
     is_standalone: bool,
@@ -368,8 +494,8 @@ pub(crate) struct RelayLogPosition {
 }
 
 impl RelayLogScan {
-    pub(crate) fn after(applied_offset: u64) -> Self {
-        Self { applied_offset, ..Self::default() }
+    pub(crate) fn after(applied: GtidPosition) -> Self {
+        Self { current: applied.clone(), applied, ..Self::default() }
     }
 
     /// Takes one row of `SHOW RELAYLOG EVENTS`.
@@ -378,10 +504,15 @@ impl RelayLogScan {
         match event.text("Event_type") {
             "Gtid" => {
                 let gtid = info.split(' ').skip_while(|word| *word != "GTID").nth(1);
-                let offset = Gtid::parse(gtid.context("an event has no GTID")?)?.sequence;
+                let gtid = Gtid::parse(gtid.context("an event has no GTID")?)?;
+                let is_new = !self.applied.contains(gtid);
+                if is_new {
+                    self.current.0.insert(gtid.domain, gtid);
+                }
+                let offset = if is_new { self.current.offset() } else { self.applied.offset() };
                 (self.current_offset, self.is_standalone) = (offset, info.starts_with("GTID"));
                 // A transaction that was cut short is sent again, so its last beginning counts.
-                if offset > self.applied_offset
+                if is_new
                     && self.first_unapplied.as_ref().is_none_or(|first| first.offset == offset)
                 {
                     let (file, byte) = (event.text("Log_name").to_owned(), event.number("Pos")?);

@@ -3,7 +3,9 @@ use tierce_ticket::data::{Position, StoreHealth, StoreObservation};
 
 use crate::rejoin::begins_transaction;
 use crate::settings::{Options, split_address};
-use crate::status::{Columns, LogRecord, RESET_GAP, RelayLogScan, ServerStatus};
+use crate::status::{
+    Columns, CopyRowCache, GtidPosition, LogRecord, RESET_GAP, RelayLogScan, ServerStatus,
+};
 
 /// A synchronous primary. `record` and `created` stand for the files, and `|` separates rows.
 const PRIMARY: &str = "read_only=0;own_id=1;domain=0;logged=0-1-50;applied=0-2-9;committing=0;\
@@ -39,6 +41,11 @@ fn position_counts_only_what_the_copy_surely_has() {
         ("RESET MASTER TO 5", "", "created=;logged=", 3, 10 + RESET_GAP),
         ("interrupted repair", "", "record=7 0 true", 3, 10 + RESET_GAP),
         ("second reset", "", "record=6 500 false", 3, 500 + RESET_GAP),
+        ("two domains", "", "logged=0-1-50,1-1-2", 3, 52),
+        ("deleted domain", "", "record=7 0 false 1", 3, 10 + RESET_GAP),
+        ("deleted at a standby", STANDBY, "record=7 0 false 1", 0, 50),
+        ("its old domain", STANDBY, "logged=0-1-50,1-2-2;applied=0-1-50,1-2-2", 3, 52),
+        ("errant domain", STANDBY, "logged=0-1-50,1-2-1", 0, 51),
         ("applying", STANDBY, "", 3, 49),
         ("stopped applier", STANDBY, "Slave_SQL_Running=No", 3, 50),
         ("written by root", STANDBY, "logged=0-2-50", 0, 50),
@@ -85,15 +92,34 @@ fn observation_shows_load_duplicates_and_the_received_log() {
 }
 
 #[test]
+fn loaded_dump_does_not_roll_the_timeline_back() {
+    let (mut cache, columns) = (CopyRowCache::default(), parse_columns(PRIMARY));
+    cache.update(&columns, &ServerStatus::parse(&columns).unwrap());
+    for (row, timeline) in [
+        ("", "3"),
+        ("identity=ab-cd;timeline=2;began=5", "3"),
+        ("identity=ab-cd;timeline=4;began=55", "4"),
+        ("identity=ef;timeline=2;began=5", "2"),
+        ("identity=ab-cd;timeline=2;began=5;sql_log_bin=0", "2"),
+    ] {
+        let mut columns = parse_columns(row);
+        cache.is_drop_logged = columns.text("sql_log_bin") != "0";
+        cache.correct(&mut columns).unwrap();
+        assert_eq!(columns.text("timeline"), timeline, "{row}");
+    }
+}
+
+#[test]
 fn relay_log_scan_skips_incomplete_transactions() {
     for (events, last, first) in [
         ("Gtid BEGIN GTID 0-1-5,Xid x", 5, None),
         ("Gtid BEGIN GTID 0-1-6 cid=3,Xid x,Gtid BEGIN GTID 0-1-7,Query x", 6, Some(0)),
         ("Gtid BEGIN GTID 0-1-6,Gtid BEGIN GTID 0-1-6,Query COMMIT", 6, Some(1)),
+        ("Gtid BEGIN GTID 1-1-1,Xid x,Gtid BEGIN GTID 0-1-6,Xid x", 7, Some(0)),
         ("Gtid GTID 0-1-6,Query drop table t", 6, Some(0)),
         ("Gtid XA START X'61' GTID 0-1-6,Query XA END,XA_prepare x", 6, Some(0)),
     ] {
-        let mut scan = RelayLogScan::after(5);
+        let mut scan = RelayLogScan::after(GtidPosition::parse("0-1-5").unwrap());
         for (byte, event) in events.split(',').enumerate() {
             let row = format!("Pos={byte};Event_type={}", event.replacen(' ', ";Info=", 1));
             scan.push_event(&parse_columns(&row)).unwrap();
@@ -137,7 +163,8 @@ fn fuzzed_answers_never_acknowledge_beyond_the_position() {
             let text = String::from_utf8_lossy(&input);
             begins_transaction(&input);
             Options::parse(&text).boot_problem();
-            let _ = RelayLogScan::after(5).push_event(&parse_columns(&text));
+            let _ = RelayLogScan::after(GtidPosition::parse("0-1-5").unwrap())
+                .push_event(&parse_columns(&text));
             if let Some(observation) = observe(&text) {
                 let end = observation.position.unwrap().offset;
                 assert!(observation.replicas.values().all(|offset| *offset <= end));

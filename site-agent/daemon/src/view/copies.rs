@@ -88,6 +88,9 @@ impl AgentSnapshot {
             (CopyRole::Starting, _) if view.unit == Unit::Time => {
                 (CopyState::Starting, "its disk is not complete".to_owned())
             }
+            (CopyRole::Starting, _) if report.driver_error.is_some() => {
+                (CopyState::Starting, String::new())
+            }
             (CopyRole::Starting, _) => (CopyState::Starting, "it replays its log".to_owned()),
             (CopyRole::Standby, _) if report.health == StoreHealth::Down => {
                 (CopyState::Starting, "it was the primary".to_owned())

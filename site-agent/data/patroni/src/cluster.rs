@@ -69,6 +69,25 @@ impl Cluster {
         self.members.iter().find(is_leader).map(|member| member.name.as_str())
     }
 
+    /// Says why a promotion would fail now. A promotion ends a pause, and an election follows.
+    pub(crate) fn obstacle(
+        &self,
+        mut config: DynamicConfig,
+        file: &Path,
+        is_copy: impl Fn(&str) -> bool,
+    ) -> Option<String> {
+        let is_paused = is_on(&config.pause.take());
+        let problem = self.problem(&config, file, is_copy);
+        let is_tagged = |member: &Member| member.tags.get("nofailover").is_some_and(is_on);
+        if problem.is_some() || self.leader().is_some() {
+            problem
+        } else if !self.members.is_empty() && self.members.iter().all(is_tagged) {
+            Some("Patroni has no leader; remove the tag nofailover, and reload Patroni".to_owned())
+        } else {
+            (!is_paused).then(|| "Patroni has no leader; see: journalctl -u patroni".to_owned())
+        }
+    }
+
     /// Says what makes a promotion unsafe or impossible. `is_copy` knows this site's copies.
     pub(crate) fn problem(
         &self,
@@ -209,6 +228,21 @@ mod tests {
                 (Some(problem), Some(part)) => assert!(problem.contains(part), "{problem}"),
                 (problem, _) => assert_eq!(problem.as_deref(), expected),
             }
+        }
+    }
+
+    #[test]
+    fn a_missing_leader_is_an_obstacle_but_a_pause_is_not() {
+        for (role, tag, pause, expected) in [
+            ("standby_leader", true, true, false),
+            ("replica", true, true, true),
+            ("replica", false, false, true),
+            ("replica", false, true, false),
+        ] {
+            let member = json!({"name": "a", "role": role, "tags": {"nofailover": tag}});
+            let cluster = Cluster { members: vec![serde_json::from_value(member).unwrap()] };
+            let config = DynamicConfig { pause: json!(pause), ..DynamicConfig::default() };
+            assert_eq!(cluster.obstacle(config, "f".as_ref(), |_| true).is_some(), expected);
         }
     }
 

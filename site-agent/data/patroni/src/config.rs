@@ -12,6 +12,8 @@ pub(crate) struct PatroniConfig {
     name: String,
     restapi: ApiAccess,
     ctl: ApiAccess,
+    /// Untyped, because an unexpected form must not make the file invalid.
+    etcd3: serde_json::Value,
     postgresql: PostgresqlSection,
 }
 
@@ -80,6 +82,37 @@ impl PatroniConfig {
             authentication: client.authentication.or(server.authentication),
             cafile: client.cafile.or(server.cafile).or(server.certfile),
             ..client
+        }
+    }
+
+    /// Leaves out a URL with a login, because status shows these.
+    pub(crate) fn etcd_urls(&self) -> Vec<String> {
+        let section = &self.etcd3;
+        let scheme = section["protocol"].as_str().unwrap_or("http");
+        let port = section["port"].as_u64().unwrap_or(2379);
+        let value = ["proxy", "url", "hosts", "host"].into_iter().find_map(|key| section.get(key));
+        let Some(value) = value else { return Vec::new() };
+        let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let hosts =
+            items.iter().filter_map(serde_json::Value::as_str).flat_map(|text| text.split(','));
+        let urls = hosts.map(str::trim).filter(|host| !host.contains('@')).map(|host| {
+            let (scheme, host) = host.split_once("://").unwrap_or((scheme, host));
+            if host.contains(':') {
+                format!("{scheme}://{host}")
+            } else {
+                format!("{scheme}://{host}:{port}")
+            }
+        });
+        urls.collect()
+    }
+
+    pub(crate) fn etcd_access(&self) -> ApiAccess {
+        let path = |key: &str| self.etcd3[key].as_str().map(PathBuf::from);
+        ApiAccess {
+            cafile: path("cacert"),
+            certfile: path("cert"),
+            keyfile: path("key"),
+            ..ApiAccess::default()
         }
     }
 
@@ -176,6 +209,14 @@ postgresql:
             let found =
                 problems(&PatroniConfig::parse(SAMPLE.replace(old, new).as_bytes()).unwrap());
             assert!(matches!(&found[..], [one] if one.contains(expected)), "{new}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn etcd_hosts_are_a_list_or_a_text() {
+        for text in ["etcd3: {hosts: 'a, b:1'}", "etcd3: {hosts: [a, 'http://b:1']}"] {
+            let urls = PatroniConfig::parse(text.as_bytes()).unwrap().etcd_urls();
+            assert_eq!(urls, ["http://a:2379", "http://b:1"]);
         }
     }
 

@@ -14,6 +14,7 @@ mod cluster;
 mod config;
 mod directory;
 mod limits;
+mod readiness;
 mod rest;
 
 use std::cell::{Cell, RefCell};
@@ -46,6 +47,7 @@ use crate::cluster::{Cluster, DETACHED_PREFIX, DynamicConfig, Endpoint, Membersh
 use crate::config::PatroniConfig;
 use crate::directory::DataDirectory;
 use crate::limits::LimitChange;
+use crate::readiness::ReadinessTracker;
 use crate::rest::{REQUEST_TIMEOUT, RestClient};
 
 /// A Patroni that hangs delays each observation by this time.
@@ -77,6 +79,7 @@ pub struct Patroni {
     archive_task: ArchiveTask,
     /// What the last `reconcile` has found.
     warnings: RefCell<StoreWarnings>,
+    readiness: RefCell<ReadinessTracker>,
     /// When Patroni last answered without a problem.
     healthy_at: Cell<Option<Instant>>,
     /// The upstream has removed the log after this offset.
@@ -156,11 +159,15 @@ impl Patroni {
         Archive::load(&server, &config.server_config_file(&server.directory))
     }
 
-    /// Returns the cluster, and what makes a promotion in it unsafe.
-    async fn inspect_cluster(&self, timeout: Duration) -> Result<(Cluster, Option<String>)> {
+    async fn read_cluster(&self, timeout: Duration) -> Result<(Cluster, DynamicConfig)> {
         let client = self.rest_client(timeout)?;
         let answers = tokio::try_join!(client.get::<Cluster>("/cluster"), client.get("/config"));
-        let (cluster, config) = answers.with_context(|| client.silence_message())?;
+        answers.with_context(|| client.silence_message())
+    }
+
+    /// Returns the cluster, and what makes a promotion in it unsafe.
+    async fn inspect_cluster(&self, timeout: Duration) -> Result<(Cluster, Option<String>)> {
+        let (cluster, config) = self.read_cluster(timeout).await?;
         let is_copy = |member: &str| self.find_copy(member).is_some();
         let problem = cluster.problem(&config, self.config_file(), is_copy);
         Ok((cluster, problem))
@@ -251,6 +258,7 @@ impl Patroni {
     async fn await_start(&self, timeout: Duration) -> Result<()> {
         let has_started = wait_until(timeout, async || self.server().is_running().await).await?;
         if has_started {
+            self.readiness.borrow_mut().record_start();
             return Ok(());
         }
         // A slow start is no failure, which would keep the primary off this node for a minute.
@@ -297,6 +305,7 @@ impl Driver for Patroni {
             status_reader: StatusReader::default(),
             archive_task: ArchiveTask::default(),
             warnings: RefCell::default(),
+            readiness: RefCell::default(),
             healthy_at: Cell::default(),
             unreachable_offset: Cell::default(),
             limit_change: RefCell::default(),
@@ -321,6 +330,7 @@ impl Driver for Patroni {
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
         observation.warnings.extend(self.warnings.borrow().clone());
+        self.readiness.borrow_mut().annotate(&mut observation);
         let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
         let needs_seed = observation.upstream.is_some()
             && observation
@@ -360,6 +370,10 @@ impl Driver for Patroni {
         let (server, session) = (self.server(), self.session().await?);
         if !server.is_marked_standby() {
             server.mark_standby().await?;
+        }
+        if session.query_bool("pg_is_in_recovery()").await? {
+            let obstacle = self.find_promotion_obstacle().await;
+            self.readiness.borrow_mut().record_obstacle(obstacle, Instant::now());
         }
         let (archive, mut warnings) = (self.archive()?, self.server_problems(&session).await?);
         warnings.extend(archive.warning()?.map(|text| (WarningKind::Archive, text)));

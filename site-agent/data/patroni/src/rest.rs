@@ -11,7 +11,7 @@ use tierce_driver_api::tools::blocking;
 use tierce_driver_api::{Context as _, Result, ensure};
 use tokio::time::{Instant, sleep};
 use ureq::Agent;
-use ureq::http::{Method, Request};
+use ureq::http::{Method, Request, StatusCode};
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 use crate::config::{ApiAccess, Credentials};
@@ -48,6 +48,18 @@ impl RestClient {
         path: &str,
         body: Option<&Value>,
     ) -> Result<String> {
+        let (status, text) = self.exchange(method, path, body).await?;
+        ensure!(status.is_success(), "HTTP {status}");
+        Ok(String::from_utf8(text)?)
+    }
+
+    /// Returns the answer, whatever its status is.
+    pub(crate) async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(StatusCode, Vec<u8>)> {
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url));
         if let Some(Credentials { username, password }) = &self.credentials {
             let token = data_encoding::BASE64.encode(format!("{username}:{password}").as_bytes());
@@ -64,8 +76,7 @@ impl RestClient {
             // Patroni may close without a TLS alert. A truncated answer is invalid JSON.
             let _ = std::io::Read::read_to_end(&mut reader, &mut text);
             drop(reader);
-            ensure!(response.status().is_success(), "HTTP {}", response.status());
-            Ok(String::from_utf8(text)?)
+            Ok((response.status(), text))
         })
         .await
     }

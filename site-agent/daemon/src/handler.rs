@@ -2,7 +2,8 @@
 //! flood their output.
 //!
 //! Each program gets its own process group and a clean environment. When its timeout
-//! expires or the caller stops waiting, the whole process group is killed.
+//! expires or the caller stops waiting, the whole process group is killed. A handler's timeout also
+//! kills the descendants that have left the group, as `timeout` and `setsid` do.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use tierce_executor::tag::TicketProcessTag;
 use tierce_sys::process::{CaptureLimit, ProgramRunner, Termination};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
@@ -66,14 +68,13 @@ pub(crate) async fn run_handler(
         return Err(HandlerError::Timeout(program.into(), timeout));
     };
     for program in programs? {
-        output = match timeout_at(deadline, run_program(Command::new(&program), arguments, &env))
-            .await
-        {
-            Ok(result) => result.map_err(|error| HandlerError::Failed(program.clone(), error))?,
-            Err(_) => {
-                return Err(HandlerError::Timeout(program.clone(), timeout));
-            }
+        let (mut command, tag) = (Command::new(&program), TicketProcessTag::unique());
+        tag.apply_to_command(&mut command);
+        let Ok(result) = timeout_at(deadline, run_program(command, arguments, &env)).await else {
+            drop(spawn_blocking(move || tag.kill_processes()));
+            return Err(HandlerError::Timeout(program, timeout));
         };
+        output = result.map_err(|error| HandlerError::Failed(program, error))?;
     }
     Ok(output)
 }
@@ -146,6 +147,18 @@ pub(crate) async fn run_with_input(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tierce_tests::wait::wait_for_async;
+
+    #[tokio::test]
+    async fn timeout_kills_children_in_other_process_groups() {
+        let lock = tempfile::NamedTempFile::new().unwrap();
+        let script = format!("setsid -f flock {} sleep 60; sleep 60", lock.path().display());
+        let argv = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
+        let result = run_handler(argv, BTreeMap::new(), Duration::from_millis(300)).await;
+        assert!(matches!(result, Err(HandlerError::Timeout(..))));
+        let is_unlocked = async || lock.as_file().try_lock().is_ok();
+        wait_for_async("the children end", Duration::from_secs(20), is_unlocked).await;
+    }
 
     #[test]
     fn directory_with_too_many_programs_is_rejected() {

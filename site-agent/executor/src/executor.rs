@@ -180,9 +180,19 @@ impl Executor {
 
     /// Returns `true` if the `outcome` of a probe or stop shows that the resource cannot be
     /// running: its agent lacks a program or a parameter, and the resource has not run since boot.
+    /// The same holds if systemd delays the probe of a stopped unit that has no start permit.
     pub fn outcome_proves_unusable(&self, spec: &ResourceSpec, outcome: &Outcome) -> bool {
         match outcome.status {
             _ if outcome.cancelled => false,
+            // A slow systemd makes a standby unfit, but starts nothing there. An init script can
+            // run without systemd.
+            _ if outcome.timed_out => {
+                self.0.settings.agent_unit_name(&spec.agent).is_some_and(|unit| {
+                    !self.0.settings.wraps_init_script(&spec.agent, &unit)
+                        && self.0.systemd.is_still_stopped(&unit)
+                        && !self.may_be_running(&spec.id)
+                })
+            }
             Status::NotInstalled => true, // a resource that has run gets `Error` instead
             Status::NotConfigured => !self.may_be_running(&spec.id),
             _ => false,

@@ -9,12 +9,15 @@
 //! The tag does not reach what another process starts for an action, such as a systemd unit. It is
 //! lost where `pam_limits` resets the limits, as `su -` does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tierce_containment::Registry;
 
 use crate::action_recorder::ActionRecorder;
@@ -61,6 +64,31 @@ impl TicketProcessTag {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
         Self(hash >> 2 | 1 << 62)
+    }
+
+    /// Returns a tag for a single run of a program that belongs to no ticket.
+    pub fn unique() -> Self {
+        static RUN_COUNT: AtomicU64 = AtomicU64::new(0);
+        let run = RUN_COUNT.fetch_add(1, Ordering::Relaxed);
+        let now = tierce_sys::clock::boottime().as_nanos();
+        Self::new("", &format!("{} {run} {now}", std::process::id()))
+    }
+
+    /// Sends SIGKILL to each process with this tag. Blocks for some milliseconds.
+    pub fn kill_processes(self) {
+        // A process can fork during a scan. The limit is for a user who keeps copying the tag.
+        const MAX_SCANS: usize = 8;
+        let mut killed = BTreeSet::new();
+        for _ in 0..MAX_SCANS {
+            let mut has_found_new = false;
+            for pid in list_pids().filter(|pid| Self::from_pid(*pid) == Some(self)) {
+                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL); // it may have ended
+                has_found_new |= killed.insert(pid);
+            }
+            if !has_found_new {
+                break;
+            }
+        }
     }
 
     /// Has no effect if the hard limit is lower than the tag. Does not allocate, so it is safe

@@ -78,6 +78,8 @@ struct FakeUnitState {
     stop_blocked_by: Option<&'static str>,
     load_state: &'static str,
     active_state: &'static str,
+    /// Microseconds from the unit's end to a `systemctl reset-failed`, or zero.
+    reset_delay: u64,
     /// The result that a start job reports, and the unit's `ActiveState` after that job.
     start_result_and_state: (&'static str, &'static str),
 }
@@ -107,6 +109,10 @@ impl Unit {
     #[zbus(property)]
     fn active_state(&self) -> String {
         self.units.lock().unwrap()[&self.name].active_state.to_owned()
+    }
+    #[zbus(property)]
+    fn state_change_timestamp_monotonic(&self) -> u64 {
+        self.units.lock().unwrap()[&self.name].reset_delay
     }
     #[zbus(property)]
     fn load_state(&self) -> String {
@@ -513,6 +519,31 @@ async fn failed_unit_counts_as_stopped_only_without_leftovers() {
     assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
     assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Error);
     fixture.with_web_unit(|unit| unit.state_after_stop = None); // systemctl reset-failed
+    assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
+}
+
+#[tokio::test]
+async fn unclean_end_outlasts_reset_failed_until_its_marker_is_removed() {
+    let Some(mut fixture) = start_fake_systemd().await else { return };
+    fixture.create_runtime_unit_dir();
+    // Under Pacemaker, no cleanup unit is written to the real systemd's directory.
+    let settings =
+        Settings { is_pacemaker_managed: true, ..fixture.node.executor.settings().clone() };
+    fixture.node.executor = Executor::new(settings).unwrap();
+    let target = "tierce-failed@web.service.target".to_owned();
+    fixture.with_web_unit(|unit| {
+        (unit.remain_after_exit, unit.stop_exit_code) = (true, 1);
+        unit.on_failure_units.push(target.clone());
+    });
+    let active =
+        FakeUnitState { load_state: "loaded", active_state: "active", ..FakeUnitState::default() };
+    fixture.units.lock().unwrap().insert(target, active);
+    assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::NotRunning);
+    fixture.with_web_unit(|unit| unit.reset_delay = 1);
+    for action in [Action::Monitor, Action::Stop, Action::Stop] {
+        assert_eq!(fixture.run_action("systemd:web", action).await, Status::Error);
+    }
+    std::fs::remove_file(fixture.node.temp_path("units/tierce-stop-web.service.unclean")).unwrap();
     assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
 }
 

@@ -72,8 +72,7 @@ pub enum ResourceActionResult {
     NotRunning,
     /// Probes only: the resource has not failed, but parts of it may be running.
     PartiallyRunning,
-    /// Probes and stops only: the resource has not run since boot, and its agent could not start
-    /// it.
+    /// Probes and stops only: the resource cannot be running, and its agent could not start it.
     Unusable(String),
     /// Includes timeouts. `is_fatal` means that a retry cannot help (not installed, not configured,
     /// not permitted) or would take too long (a start that timed out).

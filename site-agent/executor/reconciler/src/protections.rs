@@ -138,6 +138,9 @@ impl RepairTarget for DropInRepairTarget {
                     remedy!("systemctl start dbus"),
                 );
             }
+            if let UnitError::Frozen(member) = &**error {
+                return Finding::site_fault(error.to_string(), remedy!("systemctl thaw {member}"));
+            }
             let remedy = if let UnitError::UnmanagedMount(mount) = &**error {
                 remedy!(
                     "add the resource systemd:{mount}; if all sites may have it, mount it at boot"

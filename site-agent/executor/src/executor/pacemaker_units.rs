@@ -55,6 +55,21 @@ impl Executor {
             && membership.withdraw(false).is_ok()
     }
 
+    /// Returns `true` if a probe finds the resource stopped. Unlike `run`, this keeps its record
+    /// and its start permit, because Pacemaker may start it again.
+    pub async fn probe_finds_stopped(&self, record: &ResourceRecord) -> bool {
+        let Ok(spec) = record.to_spec() else { return false };
+        let context = ActionContext {
+            is_probe: true,
+            timeout: Some(PACEMAKER_UNIT_MONITOR_TIMEOUT),
+            ..ActionContext::default()
+        };
+        let probe = async {
+            self.run_script_or_unit_action(&spec, Action::Monitor, &context, pin!(pending())).await
+        };
+        Box::pin(probe).await.status == Status::NotRunning
+    }
+
     /// Observes a unit's containment. While `may_start` returns `true`, also prepares the unit's
     /// next start. The caller must make `may_start` return `false` before it begins any stop.
     ///

@@ -13,7 +13,7 @@ use super::cleanup::{
 };
 use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
-use super::unclean_stop::UncleanStopMarker;
+use super::unclean_stop::{UncleanStopMarker, restore_failed_state, stop_failure_target};
 use super::unit::{ExecCommand, Unit, mount_point};
 use super::{escape, mounts, permit, scopes};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
@@ -74,6 +74,7 @@ pub(super) async fn start_group(
     for unit in group.units() {
         if unit.active_state() == "failed" {
             manager.reset_failed(&unit.name).await?;
+            stop_failure_target(manager, unit).await?;
         }
         // Explicitly start the helper unit that writes a timer's last-run stamp. As a mere
         // dependency it could fail unnoticed, and keep the timer down.
@@ -213,18 +214,34 @@ async fn complete_stop(
     unit: &Unit,
     cleanup: PendingStopCommands<'_>,
 ) -> zbus::Result<Option<String>> {
-    let name = &unit.name;
-    let unclean_stop = UncleanStopMarker::new(cleanup.settings, name);
-    let has_failed = wait_until_down(manager, unit).await? == "failed";
-    if !has_failed && !has_cleanup_unit(name) && !unclean_stop.is_set() {
+    wait_until_down(manager, unit).await?;
+    let mut unit = manager.load_unit(&unit.name).await?;
+    restore_failed_state(manager, &mut unit).await?;
+    if unit.active_state() != "failed"
+        && !has_cleanup_unit(&unit.name)
+        && !UncleanStopMarker::new(cleanup.settings, &unit.name).is_set()
+    {
         return Ok(None);
     }
+    let reason = Box::pin(clean_up_failed_unit(manager, &unit, cleanup)).await?;
+    stop_failure_target(manager, &unit).await?;
+    Ok(reason)
+}
+
+/// Returns the reason if the unit may still have effects, and records that for the next stop.
+async fn clean_up_failed_unit(
+    manager: &ManagerProxy,
+    unit: &Unit,
+    cleanup: PendingStopCommands<'_>,
+) -> zbus::Result<Option<String>> {
+    let name = &unit.name;
+    let unclean_stop = UncleanStopMarker::new(cleanup.settings, name);
     let is_unclean = |unit: &Unit| {
         unit.active_state() == "failed" && lacks_clean_stop(unit, cleanup.containment)
     };
     // Both checks need the same snapshot. A reload between two snapshots turns a failed stop
     // command into a skipped one, and each check would leave it to the other.
-    let mut unit = manager.load_unit(name).await?;
+    let mut unit = unit.clone();
     if cleanup.are_due(&unit).await {
         if !has_cleanup_unit(name) && may_have_failed_unrepeatable_stop(&unit) {
             unclean_stop.set();
@@ -250,8 +267,8 @@ async fn complete_stop(
     leftover_effects_reason(manager, &unit, cleanup).await
 }
 
-/// Waits until the unit has failed, or is inactive without a process. Returns that state.
-async fn wait_until_down(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<String> {
+/// Waits until the unit has failed, or is inactive without a process.
+async fn wait_until_down(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<()> {
     let name = &unit.name;
     let mut terminate_at =
         permit::path_required_by(unit).map(|_| Instant::now() + LEFTOVER_PROCESS_GRACE_PERIOD);
@@ -268,7 +285,7 @@ async fn wait_until_down(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<St
                     sleep(UNIT_POLL_INTERVAL).await;
                 }
             }
-            return Ok(state);
+            return Ok(());
         } else if let Some(ProcessInfo { pid, .. }) = manager.list_processes(name).await?.first() {
             if terminate_at.take_if(|due_at| *due_at <= Instant::now()).is_some() {
                 tracing::warn!(
@@ -279,7 +296,7 @@ async fn wait_until_down(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<St
                 ignore_job_refusal(name, manager.send_sigterm(name).await)?;
             }
         } else {
-            return Ok(state);
+            return Ok(());
         }
         sleep(UNIT_POLL_INTERVAL).await;
     }
@@ -329,7 +346,8 @@ pub(super) async fn monitor_group(
             None => Outcome::with_reason(Status::Ok, summary),
         });
     }
-    for unit in group.units() {
+    for mut unit in group.units().cloned() {
+        restore_failed_state(manager, &mut unit).await?;
         if !unit.is_down() {
             let reason = format!("{summary}, but {} is {}", unit.name, unit.active_state());
             return Ok(Outcome::with_reason(Status::Error, reason));
@@ -337,11 +355,11 @@ pub(super) async fn monitor_group(
         if has_cleanup_unit(&unit.name) {
             return Ok(Outcome::with_reason(Status::Error, failed_stop_reason(&unit.name)));
         }
-        if cleanup.are_due(unit).await {
+        if cleanup.are_due(&unit).await {
             let reason = format!("{0} has failed; see: systemctl status {0}", unit.name);
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
-        if let Some(reason) = leftover_effects_reason(manager, unit, cleanup).await? {
+        if let Some(reason) = leftover_effects_reason(manager, &unit, cleanup).await? {
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
     }

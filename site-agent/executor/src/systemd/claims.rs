@@ -85,6 +85,8 @@ pub(super) struct ReconcileState {
     verified_drop_ins: BTreeMap<String, String>,
     /// The root units of resources that were removed from the configuration and have stopped.
     retired_roots: BTreeSet<String>,
+    /// The root units whose groups had a frozen member at their last discovery.
+    frozen_roots: BTreeSet<String>,
     next_discovery_at: Option<Instant>,
     discovery_faults: BTreeMap<String, Arc<UnitError>>,
     consecutive_failed_discoveries: u32,
@@ -298,6 +300,16 @@ impl SystemdClient {
             let mut paths = unit.properties.drop_in_paths.iter();
             unit.is_loaded() && !paths.any(|path| path.ends_with(drop_in::DROP_IN_FILE_NAME))
         });
+        // A backup may freeze a unit briefly, so a freeze fails no monitor, and is reported only
+        // when it is seen again.
+        let was_frozen = state.frozen_roots.remove(root);
+        if let Some(unit) = group.units().find(|unit| unit.properties.freezer_state == "frozen") {
+            state.frozen_roots.insert(root.to_owned());
+            if was_frozen {
+                let fault = UnitError::Frozen(unit.name.clone());
+                state.discovery_faults.insert(root.to_owned(), fault.into());
+            }
+        }
         on_demand.retain(|mount| !self.lock_claims().configured_tickets.contains_key(&mount.name));
         // Report an unmanaged mount only if there is no `Filesystem` resource. `ManagedUnit` has no
         // parameters, so any such resource could be the one that manages the mount.

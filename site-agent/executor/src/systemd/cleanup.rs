@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::escape::{self, HostSnapshot};
 use super::group::UnitGroup;
 use super::manager::ManagerProxy;
+use super::unclean_stop::stop_failure_target;
 use super::unit::{ExecCommand, Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
@@ -182,6 +183,8 @@ impl PendingStopCommands<'_> {
         if let Err(error) = write_cleanup_unit(unit).await {
             return Ok(Some(format!("cannot run the stop commands of {name}: {error}")));
         }
+        // The operator's remedy must work even if the commands hang.
+        stop_failure_target(manager, unit).await?;
         tracing::info!(unit = name, "running stop commands that were skipped or have failed");
         let has_ended = if manager.start_unit(&cleanup_unit).await? == "done" {
             manager.reset_failed(name).await?;

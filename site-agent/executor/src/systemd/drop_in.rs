@@ -14,7 +14,7 @@ use tierce_sys::fs::AtomicWrite;
 use tierce_sys::process::ProgramRunner;
 
 use super::group::{MemberRole, UnitGroup, UnitGroupMember};
-use super::unit::{Unit, hex_escape_unit_name, split_stem_and_type};
+use super::unit::{Unit, failure_target_name, hex_escape_unit_name, split_stem_and_type};
 use super::{RESOURCES_TARGET_UNIT, UnitError, permit};
 use crate::limits::UNIT_RELEASE_TIMEOUT;
 
@@ -141,7 +141,8 @@ fn render_member_settings(
         "timer" => "[Timer]\nPersistent=no\n".to_owned(),
         _ => String::new(),
     };
-    let on_failure = member.failure_marker_unit().map(|marker| format!("OnFailure={marker}\n"));
+    let on_failure = (unit.is_worker_service() && *role != MemberRole::Connection)
+        .then(|| format!("OnFailure={}\n", failure_target_name("%n")));
     let section = on_failure.unwrap_or_default() + &section;
     // A release disables only the root and the members that start at boot. Disabling another member
     // would remove it from the group's own target.

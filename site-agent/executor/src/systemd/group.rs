@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::cleanup::has_cleanup_unit;
 use super::manager::ManagerProxy;
 use super::permit;
-use super::unit::{Unit, is_system_unit_name, split_stem_and_type};
+use super::unit::{Unit, failure_target_name, is_system_unit_name, split_stem_and_type};
 
 /// The reason why a unit is in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,14 +32,14 @@ pub(super) struct UnitGroupMember {
 }
 
 impl UnitGroupMember {
-    /// Names the target that the member's `OnFailure=` activates to record a failure. A socket or
-    /// path unit could otherwise restart the member before a monitor sees the failure.
+    /// Names the member's failure target if each monitor must check it, because a socket or path
+    /// unit could restart the member before a monitor sees the failure.
     pub(super) fn failure_marker_unit(&self) -> Option<String> {
         let Self { unit, role } = self;
         let is_needed = matches!(role, MemberRole::Root | MemberRole::Essential)
             && unit.is_worker_service()
             && !unit.properties.triggered_by.is_empty();
-        is_needed.then(|| format!("tierce-failed@{}.target", unit.name))
+        is_needed.then(|| failure_target_name(&unit.name))
     }
 
     fn neighbour_role(&self, neighbour: &Unit) -> MemberRole {

@@ -88,6 +88,9 @@ pub enum UnitError {
     /// The unit pulls in a mount unit that is not configured as a resource.
     #[error("even a skipped start mounts {0}, which can then be mounted at two sites")]
     UnmanagedMount(String),
+    /// `systemctl freeze` has paused this unit.
+    #[error("{0} is frozen, so it does no work")]
+    Frozen(String),
     /// The reload of systemd has failed.
     #[error("systemd has not loaded the drop-ins")]
     DropInsNotLoaded,
@@ -168,6 +171,8 @@ pub(crate) struct SystemdClient {
     timeouts_by_root: Mutex<BTreeMap<String, UnitTimeouts>>,
     /// Keyed by root unit. An entry is valid only for a short time after the start.
     start_baselines: Mutex<BTreeMap<String, StartBaseline>>,
+    /// The root units whose groups were stopped when systemd last answered.
+    stopped_roots: Mutex<BTreeSet<String>>,
 }
 
 impl SystemdClient {
@@ -179,6 +184,7 @@ impl SystemdClient {
             reconcile_state: AsyncMutex::default(),
             start_baselines: Mutex::default(),
             timeouts_by_root: Mutex::default(),
+            stopped_roots: Mutex::default(),
         }
     }
 
@@ -195,6 +201,7 @@ impl SystemdClient {
             revoke_permit(unit);
             self.lock_start_baselines().remove(unit);
         }
+        let was_stopped = self.lock_stopped_roots().remove(unit);
         let mut is_unreachable = false;
         // A package upgrade can restart systemd or D-Bus. That is not a failure of the unit, so
         // retry.
@@ -271,8 +278,34 @@ impl SystemdClient {
         } else if outcome.timed_out {
             outcome.reason = format!("{}; see: systemctl status {unit}", outcome.reason);
         }
+        let is_stopped = match action {
+            Action::Monitor if outcome.timed_out || outcome.cancelled => was_stopped,
+            Action::Monitor => outcome.status == Status::NotRunning,
+            _ => action == Action::Stop && outcome.is_ok(),
+        };
+        if is_stopped {
+            self.lock_stopped_roots().insert(unit.to_owned());
+        }
         outcome.duration = started_at.elapsed();
         outcome
+    }
+
+    /// Returns `true` if the group was found stopped, and cannot have started since. Needs no
+    /// answer from systemd.
+    pub(crate) fn is_still_stopped(&self, root: &str) -> bool {
+        let is_idle = |unit: &String| match split_stem_and_type(unit).1 {
+            "service" => has_service_exited(unit),
+            "slice" | "socket" | "timer" | "path" | "target" => true,
+            _ => false, // a `mount` by hand needs no permit
+        };
+        let claim = self.lock_claims().loaded_by_root.get(root).cloned();
+        claim.is_some_and(|claim| claim.drop_ins.text_by_unit.keys().all(is_idle))
+            && matches!(permit::path(root).try_exists(), Ok(false))
+            && self.lock_stopped_roots().contains(root)
+    }
+
+    fn lock_stopped_roots(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.stopped_roots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn wait_for_crash(&self, unit: &str) -> bool {
@@ -412,7 +445,7 @@ impl SystemdClient {
                         group = self.discover_group(&manager, unit, root).await?;
                     }
                 }
-                actions::monitor_group(&manager, &group, cleanup).await
+                Box::pin(actions::monitor_group(&manager, &group, cleanup)).await
             }
             Action::ValidateAll => {
                 Ok(Outcome::with_reason(Status::Ok, format!("{unit} is loaded")))

@@ -1,13 +1,18 @@
 //! Remembers that a unit has ended without undoing its effects.
 //!
 //! systemd's state `failed` is not enough, because a `systemctl reset-failed` that is meant for
-//! other units clears it too.
+//! other units clears it too. The unit's failure target keeps each failure until a stop has
+//! judged it. If effects may remain, that stop leaves a cleanup unit or a marker.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
 
+use nix::libc::CLD_KILLED;
+
+use super::actions::ignore_job_refusal;
 use super::group::UnitGroup;
-use super::unit::hex_escape_unit_name;
+use super::manager::ManagerProxy;
+use super::unit::{Unit, failure_target_name, hex_escape_unit_name};
 use crate::settings::Settings;
 
 /// An empty file, which lasts until the unit starts again, its stop commands succeed, the operator
@@ -50,6 +55,37 @@ impl<'a> UncleanStopMarker<'a> {
             removal.unwrap_or_default()
         )
     }
+}
+
+fn configured_failure_target(unit: &Unit) -> Option<String> {
+    let target = failure_target_name(&unit.name);
+    unit.properties.on_failure.contains(&target).then_some(target)
+}
+
+/// Undoes a `systemctl reset-failed` in the snapshot, unless a stop has judged that failure.
+pub(super) async fn restore_failed_state(
+    manager: &ManagerProxy,
+    unit: &mut Unit,
+) -> zbus::Result<()> {
+    // The target may date from an earlier run. After a clean end, these two times are equal.
+    let was_reset = unit.active_state() == "inactive"
+        && unit.properties.inactive_enter_timestamp_monotonic
+            < unit.properties.state_change_timestamp_monotonic;
+    let Some(name) = configured_failure_target(unit).filter(|_| was_reset) else { return Ok(()) };
+    let target = Box::pin(manager.load_unit(&name)).await?;
+    if target.is_active() || target.has_job() {
+        "failed".clone_into(&mut unit.properties.active_state);
+        if unit.exec.exec_main_code == CLD_KILLED {
+            "signal".clone_into(&mut unit.exec.result);
+        }
+    }
+    Ok(())
+}
+
+/// Call this only once the failure has proved harmless, or has a cleanup unit or a marker.
+pub(super) async fn stop_failure_target(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<()> {
+    let Some(name) = configured_failure_target(unit) else { return Ok(()) };
+    ignore_job_refusal(&name, Box::pin(manager.stop_unit(&name)).await)
 }
 
 /// Forgets the earlier stops of a group that runs again.

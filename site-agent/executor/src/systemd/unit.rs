@@ -34,6 +34,11 @@ pub(super) fn split_stem_and_type(name: &str) -> (&str, &str) {
     name.rsplit_once('.').unwrap_or((name, ""))
 }
 
+/// The target that a managed service's `OnFailure=` activates.
+pub(super) fn failure_target_name(unit: &str) -> String {
+    format!("tierce-failed@{unit}.target")
+}
+
 /// The directory of a mount unit. `None` for other units.
 pub(super) fn mount_point(name: &str) -> Option<String> {
     Some(format!("/{}", name.strip_suffix(".mount")?.replace('-', "/").replace("\\x2d", "-")))

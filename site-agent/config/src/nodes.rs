@@ -71,7 +71,7 @@ impl Config {
     }
 
     /// Returns the arbitrator that decides between two halves of this site, if it can split evenly.
-    pub(crate) fn tie_arbitrator(&self) -> Option<&MemberConfig> {
+    pub fn tie_arbitrator(&self) -> Option<&MemberConfig> {
         let votes: u32 = self.local_site_votes().fold(0, u32::saturating_add);
         let can_tie = votes > 0 && votes.is_multiple_of(2) && !self.is_two_node();
         self.named_or_first_arbitrator().filter(|_| can_tie)

@@ -245,6 +245,10 @@ impl Role {
     }
 }
 
+/// The transient attribute of a node that runs nothing, because an earlier coordinator may still
+/// switch it off. It only informs the operator.
+pub const INHERITED_FENCING_ATTR: &str = "tierce-inherited-fencing";
+
 /// The reason why a change was not made, or was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}", self.diagnose())]
@@ -287,6 +291,11 @@ pub enum ChangeError {
     PatchTouchesStatus,
     /// This node has not received the site's CIB yet.
     Joining,
+    /// The change deletes a resource that may run under a ticket, but has no history on `node`.
+    DeletesUnprobedResource {
+        resource: String,
+        node: String,
+    },
 }
 
 impl Diagnose for ChangeError {
@@ -328,6 +337,10 @@ impl Diagnose for ChangeError {
             Self::OutcomeUnknown => Diagnosis::new("the site lost quorum during the change")
                 .with_effect("the change may or may not take effect")
                 .with_remedy(remedy!("check the CIB once all nodes have rejoined")),
+            Self::DeletesUnprobedResource { resource, node } => Diagnosis::nothing_changed(format!(
+                "{resource} cannot be deleted yet: it may run on {node}, and would not be stopped"
+            ))
+            .with_remedy(remedy!("repeat this when {node} has probed it, or has been fenced")),
             Self::PatchTouchesStatus => {
                 Diagnosis::nothing_changed("a patch must not change the status")
                     .with_remedy(remedy!("see {}", Tierce::TicketsHelp))

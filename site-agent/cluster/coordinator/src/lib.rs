@@ -52,7 +52,10 @@ pub mod site_file;
 
 pub use compare::{Consequence, StopCause, predict_consequences};
 pub use fencing_policy::{WithheldFencing, WithholdReason};
-pub use io::{ChangeError, ClockReading, Effect, FENCING_PENDING_SUFFIX, HeldLease, Input, Role};
+pub use io::{
+    ChangeError, ClockReading, Effect, FENCING_PENDING_SUFFIX, HeldLease, INHERITED_FENCING_ATTR,
+    Input, Role,
+};
 pub use journal::{Journal, JournalHead, JournalWrite, Record, ReplicatedAgentState};
 pub use lease::RemainingLease;
 pub use message::{Message, NodeAnnouncement, NodeCommand, ReplicaStamp};

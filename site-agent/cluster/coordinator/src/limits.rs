@@ -16,9 +16,11 @@ pub const MIN_CLUSTER_RECHECK_INTERVAL: std::time::Duration = std::time::Duratio
 /// How long after first gaining quorum the coordinator waits before it fences a node that it has
 /// never seen. After a power cut all machines boot at once, and some take a minute longer.
 pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_mins(2);
-/// A fencing of an earlier coordinator counts as ended after this time, even without a result. The
+/// A fencing of an earlier coordinator counts as ended after this time without a heartbeat. The
 /// driver normally allows 25 s for a fencing's turn, and 50 s for its devices.
 pub const RUNNING_FENCING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(80);
+/// A fencing can outlast `RUNNING_FENCING_TIMEOUT`, for example if it waits for a crash dump.
+pub const FENCING_HEARTBEAT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(20);
 /// If a tie is undecided for this long, the arbitrator may have favoured the other half meanwhile.
 /// This is less than the arbitrator's grant lasts.
 pub const MAX_UNCONTESTED_TIE_TIME: std::time::Duration = std::time::Duration::from_secs(2);

@@ -112,6 +112,10 @@ pub enum Message {
     /// Replaces the list of planned fencings that the coordinator withholds.
     WithheldFencings(Vec<WithheldFencing>),
     SiteFile(SiteFileChange),
+    /// The sender still executes this fencing, even if it is no longer the coordinator.
+    FencingHeartbeat {
+        call: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -108,6 +108,8 @@ pub struct Node {
     fencing_policy: FencingPolicyState,
     /// Keyed by call id.
     running_fencings: BTreeMap<u64, RunningFencing>,
+    /// When to send the next heartbeat for each fencing that this node executes, by call id.
+    fencing_heartbeat_deadlines: BTreeMap<u64, Duration>,
     tie: tie::TieState,
     ring_timing: tierce_ring::Timing,
     last_message_tag: u64,
@@ -152,6 +154,7 @@ impl Node {
             unconfirmed_results: Vec::new(),
             fencing_policy: FencingPolicyState::new(stored.node_list, stored.vote_rules),
             running_fencings: BTreeMap::new(),
+            fencing_heartbeat_deadlines: BTreeMap::new(),
             tie: tie::TieState::default(),
             default_cluster_name: stored.cluster_name,
             dampening_deadlines: BTreeMap::new(),
@@ -206,6 +209,7 @@ impl Node {
         let deferrals = self.operations_awaiting_lease.iter().map(|deferred| deferred.abandon_at);
         let controller = controller.into_iter().chain(self.next_dampening_deadline());
         let controller = controller.chain(self.next_inherited_fencing_expiry());
+        let controller = controller.chain(self.fencing_heartbeat_deadlines.values().copied());
         controller.chain(timed).chain(pull).chain(deferrals).min()
     }
 
@@ -224,6 +228,7 @@ impl Node {
                 );
             }
             Input::CommandFinished { call, succeeded } => {
+                self.fencing_heartbeat_deadlines.remove(&call);
                 match self.running_operations.remove(&call) {
                     // The operation was cancelled before it started. The history must not show it
                     // as pending forever.
@@ -249,7 +254,9 @@ impl Node {
                     Guarantee::Agreed,
                 );
             }
-            Input::Patch { request_id, patchset: text } => self.submit_patch(request_id, text),
+            Input::Patch { request_id, patchset: text } => {
+                self.submit_patch(clock.wall, request_id, text);
+            }
             Input::Push { request_id, cib: new, force } => {
                 self.submit_push(
                     clock,
@@ -303,6 +310,7 @@ impl Node {
             }
             Input::Tick => self.step_controller(clock, controller::Input::Tick),
         }
+        self.send_fencing_heartbeats(clock.monotonic);
         self.expire_running_fencings(clock);
         self.plan_if_due(clock);
         self.run_lease_timers(clock.monotonic);

@@ -251,12 +251,7 @@ impl Replica {
         for (id, name) in members {
             let node = name.clone();
             if joiners.contains(id) {
-                // Mark a joiner as left first. This discards what the CIB knew about its resources,
-                // so they are probed again.
-                changes.push(StatusChange::NodePresence {
-                    node: node.clone(),
-                    presence: NodePresence::Left,
-                });
+                changes.push(StatusChange::ResetJoiningNode { node: node.clone() });
             }
             if joiners.contains(id) || !is_online(name) {
                 changes.push(StatusChange::NodePresence { node, presence: NodePresence::Member });

@@ -13,7 +13,8 @@ mod sim;
 use std::time::Duration;
 
 use sim::{SimSite, cib_xml, patch_adding_resource, patch_replacing_text};
-use tierce_coordinator::{HeldLease, Input};
+use tierce_cib::xml::Document;
+use tierce_coordinator::{ChangeError, HeldLease, Input};
 use tierce_scheduler::history::StatusChange;
 use tierce_tests::random::Random;
 
@@ -413,6 +414,26 @@ fn ticket_release_after_history_cleanup_waits_for_resource_to_stop() {
         let actual = (response, site.resource_host("r1"));
         assert_eq!(actual, (Some(Ok(())), None), "{pause} ms, cut: {cut}: {:#?}", site.log);
     }
+}
+
+#[test]
+fn resource_cannot_be_deleted_between_a_cleanup_and_its_probe() {
+    let mut site = site_with_ungranted_ticket(3);
+    site.run_until_settled(20_000);
+    site.set_ticket_granted("t", true);
+    site.run_for(1_000);
+    let node = format!("n{}", site.resource_host("r1").unwrap() + 1);
+    let (rsc, instance) = ("r1".into(), "r1".into());
+    let changes = vec![StatusChange::DeleteHistory { node: node.clone(), rsc, instance }];
+    site.send_node_input(0, Input::UpdateStatus { request_id: 1, changes });
+    let refusal = ChangeError::DeletesUnprobedResource { resource: "r1".to_owned(), node };
+    for (request_id, expected) in [(2, Err(refusal)), (3, Ok(()))] {
+        let cib = Box::new(Document::parse(cib_xml(3, 0)).unwrap());
+        site.send_node_input(0, Input::Push { request_id, cib, force: true });
+        site.run_for(2_000);
+        assert_eq!(site.responses_by_request_id[&request_id], expected);
+    }
+    assert_eq!(site.resource_host("r1"), None, "{:#?}", site.log);
 }
 
 #[test]

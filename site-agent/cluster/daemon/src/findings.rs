@@ -15,6 +15,7 @@ use tierce_cib::views::ticket_deps::{
     TICKET_EXEMPTION_META_ATTRIBUTE, resources_with_meta_attribute, resources_without_ticket,
 };
 use tierce_cib::xml::{Document, Element};
+use tierce_coordinator::INHERITED_FENCING_ATTR;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_scheduler::history::LEFT_RUNNING_ATTR;
 
@@ -136,6 +137,14 @@ pub fn collect_findings(
         collector
             .findings
             .push(Finding::site_fault(format!("the disk of {node} is stalled"), remedy));
+    }
+    for PrefixedNodeAttribute { node, .. } in
+        node_attributes_with_prefix(doc, INHERITED_FENCING_ATTR)
+    {
+        collector.findings.push(Finding::site_fault(
+            format!("node {node} runs nothing, because an earlier coordinator may still fence it"),
+            remedy!("wait until that fencing has ended: {}", Tierce::FenceHistory),
+        ));
     }
     collector.add_ring_link_findings();
     collector.add_offline_or_agentless_node_findings();
@@ -297,9 +306,15 @@ pub(crate) fn is_node_online(doc: &Document, node: &str) -> bool {
 
 /// Returns true if the node has shut down cleanly or been fenced. Returns false for a node that has
 /// only lost contact, because it may still run.
-pub(crate) fn is_confirmed_down(doc: &Document, node: &str) -> bool {
+pub fn is_confirmed_down(doc: &Document, node: &str) -> bool {
     !is_node_online(doc, node)
         && find_node_state(doc, node).is_some_and(|s| s.attr("expected") == Some("down"))
+}
+
+pub(crate) fn is_failed_stop(op: Element<'_>) -> bool {
+    op.attr("operation") == Some("stop")
+        && op.attr("op-status") != Some("-1")
+        && !matches!(op.attr("rc-code"), Some("0" | "7"))
 }
 
 pub fn transient_attributes<'a>(doc: &'a Document, node: &str) -> BTreeMap<&'a str, &'a str> {
@@ -460,9 +475,7 @@ impl FindingCollector<'_> {
     fn add_failed_orphan_stop_findings(&mut self) {
         for LatestOperation { node, resource, op } in latest_operations(self.cib) {
             let id = resource.split(':').next().unwrap_or(resource);
-            if op.attr("operation") == Some("stop")
-                && op.attr("op-status") != Some("-1")
-                && !matches!(op.attr("rc-code"), Some("0" | "7"))
+            if is_failed_stop(op)
                 && !config_section_descendants(self.cib, "resources").any(|e| e.id() == Some(id))
             {
                 self.add_finding(
@@ -696,6 +709,7 @@ mod tests {
                 "old does not stop on n1",
                 "cleanup old",
             ),
+            ("<!--a-->", &pair(INHERITED_FENCING_ATTR, "true"), "n1 runs nothing", "wait"),
             ("<!--n-->", &maintenance, "n1 is in maintenance", "off --node n1"),
         ] {
             let findings = findings_for(HEALTHY_CIB.replace(old, new), ClusterManager::Tierce);

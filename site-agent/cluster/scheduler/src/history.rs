@@ -8,6 +8,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::values::{add_scores, format_score, parse_score};
+use tierce_cib::views::orphans::is_ticket_orphan;
 use tierce_cib::xml::{Document, NodeId};
 
 use crate::action::Task;
@@ -102,6 +103,7 @@ pub enum StatusChange {
         device_digests: String,
     },
     /// Makes the resource's state on the node unknown, so that it is probed again.
+    /// Spares a deleted resource that ran under a ticket, because no probe would find it again.
     DeleteHistory {
         node: String,
         /// The resource's name in the history.
@@ -168,6 +170,17 @@ pub enum StatusChange {
     FlushDampened {
         name: String,
     },
+    /// Like `DeleteHistory`, for a resource that is known to have stopped. It spares no history.
+    DeleteHistoryAfterStop {
+        node: String,
+        rsc: String,
+        instance: String,
+    },
+    /// Resets the status of a joining node, so that its resources are probed again. Spares the same
+    /// histories as `DeleteHistory`.
+    ResetJoiningNode {
+        node: String,
+    },
 }
 
 /// Caches element lookups, by node name, during one `apply_status_changes` call.
@@ -198,6 +211,9 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
                 write_operation_record(doc, status, &mut index, record);
             }
             StatusChange::Fenced { node } => reset_node_state(doc, status, &mut index, node),
+            StatusChange::ResetJoiningNode { node } => {
+                reset_joining_node(doc, status, &mut index, node);
+            }
             StatusChange::FencingHistoryEntry(attributes) => {
                 append_fencing_history(doc, status, attributes);
             }
@@ -208,9 +224,12 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
                     set_nvpair(doc, set, "#digests-all", device_digests);
                 }
             }
-            StatusChange::DeleteHistory { node, rsc, instance } => {
+            StatusChange::DeleteHistory { node, rsc, instance }
+            | StatusChange::DeleteHistoryAfterStop { node, rsc, instance } => {
+                let has_stopped = matches!(change, StatusChange::DeleteHistoryAfterStop { .. });
                 if let Some(found) =
                     find_resource_history(doc, status, &mut index, node, (rsc, instance))
+                    && (has_stopped || !is_ticket_orphan(doc.element(found)))
                 {
                     doc.remove(found);
                     index.resource_histories.retain(|_, r| *r != found);
@@ -393,6 +412,10 @@ fn clear_failures(doc: &mut Document, state: NodeId, rsc: &str, op: Option<&str>
         };
         subject == rsc && op.is_none_or(|op| op == failed_op)
     });
+    // A probe that found an orphan running counts as its last failure, and may be its only entry.
+    if doc.element(state).descendants().any(|e| e.id() == Some(rsc) && is_ticket_orphan(e)) {
+        return;
+    }
     // Remove the last-failure history entry too. If it recorded outdated parameters, every later
     // plan would otherwise schedule another cleanup.
     let last_failure_id = format!("{rsc}_last_failure_0");
@@ -615,6 +638,26 @@ fn remove_operation(doc: &mut Document, entry: NodeId, task: &str, interval_ms: 
     let old: Vec<NodeId> = old.map(tierce_cib::xml::Element::node_id).collect();
     for o in old {
         doc.remove(o);
+    }
+}
+
+fn reset_joining_node(
+    doc: &mut Document,
+    status: NodeId,
+    index: &mut StatusElementCache,
+    node: &str,
+) {
+    let state = ensure_node_state(doc, status, index, node);
+    let mut orphans = Document::new("lrm_resources");
+    let list = orphans.root().node_id();
+    for history in doc.element(state).descendants().filter(|e| is_ticket_orphan(*e)) {
+        orphans.insert_copy(list, None, history);
+    }
+    reset_node_state(doc, status, index, node);
+    if orphans.root().child("lrm_resource").is_some() {
+        let (id, lrm) = (configured_node_id(doc, node), doc.append_element(state, "lrm"));
+        doc.set_attr(lrm, "id", &id);
+        doc.insert_copy(lrm, None, orphans.root());
     }
 }
 

@@ -215,7 +215,7 @@ impl Transition<'_> {
             }
             (Task::ForgetHistory | Task::Delete, Some(rsc)) => {
                 let instance = self.rscs[rsc].id.clone();
-                JobKind::UpdateStatus(StatusChange::DeleteHistory {
+                JobKind::UpdateStatus(StatusChange::DeleteHistoryAfterStop {
                     node,
                     rsc: self.resource_id_in_history(rsc, action.node),
                     instance,

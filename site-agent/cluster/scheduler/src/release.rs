@@ -72,6 +72,22 @@ impl Plan<'_> {
         release
     }
 
+    /// Returns the configured id and the node of each resource that needs `ticket`, and whose state
+    /// there is unknown until a probe or a fencing has ended.
+    pub fn unprobed_resources(&self, ticket: &str) -> Vec<(String, String)> {
+        let transition = &self.transition;
+        let mut unprobed = Vec::new();
+        for (primitive, _) in transition.primitives_needing_ticket(ticket) {
+            for node in transition.nodes.keys() {
+                if transition.find_probe_or_fencing(primitive, node).is_some() {
+                    let id = transition.rscs[primitive].base_id.to_owned();
+                    unprobed.push((id, transition.nodes[node].name.to_string()));
+                }
+            }
+        }
+        unprobed
+    }
+
     /// True if a deleted resource still runs under `ticket`.
     pub fn has_active_orphan(&self, ticket: &str) -> bool {
         !self.transition.active_orphans_of_ticket(ticket).is_empty()
@@ -100,6 +116,20 @@ impl Plan<'_> {
             .filter(|rsc| node.is_some_and(|n| transition.rscs[*rsc].running_on.contains(&n)))
             .map(|rsc| transition.resource_id_in_history(rsc, node))
             .collect()
+    }
+
+    /// Returns the history ids of the deleted resources that the cluster still has to stop, on any
+    /// node. Empty with `stop-removed-resources=false`.
+    pub fn orphans_awaiting_stop(&self) -> BTreeSet<String> {
+        let transition = &self.transition;
+        let mut ids = BTreeSet::new();
+        if transition.options.stop_removed_resources {
+            for rsc in transition.rscs.keys().filter(|rsc| transition.status[*rsc].removed) {
+                let nodes = transition.rscs[rsc].running_on.iter();
+                ids.extend(nodes.map(|node| transition.resource_id_in_history(rsc, Some(*node))));
+            }
+        }
+        ids
     }
 
     /// Considers only active resources that need `ticket`. Resources in maintenance count as

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use tierce_cib::time::Moment;
 use tierce_cib::views::orphans::annotate_orphans;
 use tierce_cib::xml::Document;
+use tierce_scheduler::history::{NodePresence, StatusChange, apply_status_changes};
 use tierce_scheduler::simulate::{self, SimulationRequest};
 use tierce_scheduler::{Job, JobKind, Plan, PreparedCluster, ReleasePlan, Step, Task, schedule};
 use tierce_tests::scheduler_cases;
@@ -205,7 +206,41 @@ fn release_waits_only_for_active_orphans_of_its_ticket() {
         assert_eq!(plan.release_plan("U"), ReleasePlan::default());
         assert_eq!(Vec::from_iter(plan.active_orphans_on("n1")), ["a", "other"]);
         assert!(plan.active_orphans_on("n2").is_empty());
+        assert_eq!(Vec::from_iter(plan.orphans_awaiting_stop()), ["a", "other"]);
     }
+}
+
+#[test]
+fn release_waits_for_an_orphan_despite_a_cleanup() {
+    // The only entry of `a` is a last failure, as after a probe that has found it running.
+    let xml = cib_after_deletion(&SiteFixture::new()).to_xml();
+    let mut doc = Document::parse(xml.replace("a_start_0", "a_last_failure_0")).unwrap();
+    let node = || "n1".to_owned();
+    let changes = [
+        StatusChange::ClearFailures { node: node(), rsc: "a".into(), op: None },
+        StatusChange::DeleteHistory { node: node(), rsc: "a".into(), instance: "a".into() },
+        StatusChange::DeleteHistoryAfterStop {
+            node: node(),
+            rsc: "b".into(),
+            instance: "b".into(),
+        },
+    ];
+    apply_status_changes(&mut doc, &changes);
+    let plan = schedule(&mut doc, fixed_time()).unwrap();
+    assert_eq!(release_step_descriptions(&plan.steps(), &plan.release_plan("T")), ["stop a on n1"]);
+}
+
+#[test]
+fn release_waits_for_orphans_on_a_node_that_has_rejoined() {
+    let mut doc = cib_after_deletion(&SiteFixture::new());
+    let changes = [
+        StatusChange::ResetJoiningNode { node: "n1".into() },
+        StatusChange::NodePresence { node: "n1".into(), presence: NodePresence::Member },
+    ];
+    apply_status_changes(&mut doc, &changes);
+    let plan = schedule(&mut doc, fixed_time()).unwrap();
+    assert_eq!(Vec::from_iter(plan.active_orphans_on("n1")), ["a", "b"]);
+    assert!(plan.has_active_orphan("T"));
 }
 
 #[test]
@@ -217,6 +252,7 @@ fn release_names_orphans_that_are_left_running() {
     let release = plan.release_plan("T");
     assert_eq!(unstopped_resources_with_reasons(&release), [("a", reason), ("b", reason)]);
     assert!(plan.has_active_unmanaged_resource("T"));
+    assert!(plan.orphans_awaiting_stop().is_empty());
 }
 
 #[test]

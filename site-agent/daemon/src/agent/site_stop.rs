@@ -10,7 +10,7 @@ use std::time::Duration;
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
 use tierce_cluster::control::call_node_async;
-use tierce_cluster::findings::{has_running_site_agent, transient_attributes};
+use tierce_cluster::findings::{has_running_site_agent, is_confirmed_down, transient_attributes};
 use tierce_cluster::request::{GetChangedCib, GetMembership, ObserveTickets, UpdateStatus};
 use tierce_scheduler::history::StatusChange;
 use tokio::sync::{mpsc, watch};
@@ -46,12 +46,11 @@ fn member_presence(cib: &Document, node: &str) -> Presence {
     }
 }
 
-/// Takes the votes of each configured node. Half of them suffices, because a clean stop decides a
-/// tie (decision 0086).
-fn can_keep_lease(nodes: &[(u32, Presence)]) -> bool {
+/// Takes the votes of each configured node. Half of them suffices if `can_win_tie`.
+fn can_keep_lease(nodes: &[(u32, Presence)], can_win_tie: bool) -> bool {
     let total: u32 = nodes.iter().map(|(votes, _)| votes).sum();
     let staying = nodes.iter().filter(|(_, presence)| *presence != Presence::AbsentOrLeaving);
-    staying.map(|(votes, _)| votes).sum::<u32>() * 2 >= total
+    staying.map(|(votes, _)| votes).sum::<u32>() * 2 + u32::from(can_win_tie) > total
         && nodes.iter().any(|(_, presence)| *presence == Presence::Stays)
 }
 
@@ -182,15 +181,25 @@ impl SiteMonitor {
             return Some(false);
         }
         let config = self.config.get();
-        // A frozen service may outlast the lease on a node that stays.
-        let may_freeze = !config.tickets_with_freeze_policy().is_empty()
-            && nodes.iter().any(|(_, presence)| *presence != Presence::AbsentOrLeaving);
-        if can_keep_lease(&nodes) || may_freeze || config.root_ticket().is_some() {
+        // A clean stop decides a tie, unless another node is lost (decision 0086).
+        let can_win_tie = config.tie_arbitrator().is_some()
+            || ring
+                .nodes
+                .iter()
+                .all(|node| node.absence_reason.is_none() || is_confirmed_down(&cib, &node.name));
+        if can_keep_lease(&nodes, can_win_tie) {
             return Some(false);
         }
         let tickets = config.tickets.iter().map(|ticket| ticket.name.clone()).collect();
         let request = ObserveTickets { tickets, unless_version: None };
         let site = call_node_async(&self.socket, request, CALL_TIMEOUT).await.ok()??;
+        // A frozen service may outlast the lease on a node that stays.
+        let freezing = config.tickets_with_freeze_policy();
+        if site.tickets.iter().any(|(name, state)| state.is_granted && freezing.contains(name))
+            && nodes.iter().any(|(_, presence)| *presence != Presence::AbsentOrLeaving)
+        {
+            return Some(false);
+        }
         if site.tickets.values().any(|state| state.is_granted) {
             self.last_granted_at = Some(Instant::now());
         }
@@ -237,13 +246,15 @@ mod tests {
     #[test]
     fn site_keeps_its_lease_only_with_half_of_the_votes_and_an_agent() {
         let (gone, healthy, voter) = ((1, AbsentOrLeaving), (1, Stays), (1, StaysWithoutAgent));
-        assert!(can_keep_lease(&[gone, healthy]));
-        assert!(can_keep_lease(&[gone, healthy, voter]));
-        assert!(can_keep_lease(&[gone, gone, (3, Stays)]));
-        assert!(!can_keep_lease(&[gone]));
-        assert!(!can_keep_lease(&[gone, gone]));
-        assert!(!can_keep_lease(&[gone, voter]));
-        assert!(!can_keep_lease(&[gone, gone, healthy]));
-        assert!(!can_keep_lease(&[(2, AbsentOrLeaving), healthy]));
+        assert!(can_keep_lease(&[gone, healthy], true));
+        assert!(can_keep_lease(&[gone, healthy, voter], true));
+        assert!(can_keep_lease(&[gone, healthy, voter], false));
+        assert!(!can_keep_lease(&[gone, gone, healthy, healthy], false));
+        assert!(can_keep_lease(&[gone, gone, (3, Stays)], true));
+        assert!(!can_keep_lease(&[gone], true));
+        assert!(!can_keep_lease(&[gone, gone], true));
+        assert!(!can_keep_lease(&[gone, voter], true));
+        assert!(!can_keep_lease(&[gone, gone, healthy], true));
+        assert!(!can_keep_lease(&[(2, AbsentOrLeaving), healthy], true));
     }
 }

@@ -19,6 +19,11 @@ pub fn ran_under_ticket(history: Element<'_>, ticket: &str) -> bool {
     history.attr(TICKETS_ATTRIBUTE).is_some_and(|list| list.split(' ').any(|name| name == ticket))
 }
 
+/// True for the `lrm_resource` element of an orphan that ran under any ticket.
+pub fn is_ticket_orphan(history: Element<'_>) -> bool {
+    history.attr(TICKETS_ATTRIBUTE).is_some()
+}
+
 /// `history` is an `lrm_resource` element. Returns `None` if the resource had the default timeout.
 pub fn former_stop_timeout_ms(history: Element<'_>) -> Option<u64> {
     history.attr(STOP_TIMEOUT_ATTRIBUTE)?.parse().ok()

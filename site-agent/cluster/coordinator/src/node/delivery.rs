@@ -155,6 +155,7 @@ impl Node {
         match message {
             Message::SnapshotChunk { .. }
             | Message::LeaseExtended
+            | Message::FencingHeartbeat { .. }
             | Message::LeasePull { .. }
             | Message::LeaseResponse { .. } => {}
             Message::ReconcileNodes(node_list) => {

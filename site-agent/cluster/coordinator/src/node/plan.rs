@@ -23,7 +23,10 @@ use crate::fencing_policy::{
     FencingContext, WithheldFencing, WithholdReason, select_fencings_to_withhold,
 };
 use crate::io::{ChangeError, ClockReading, Effect};
-use crate::limits::{BOOT_GRACE_PERIOD, CLUSTER_RECHECK_INTERVAL, MIN_CLUSTER_RECHECK_INTERVAL};
+use crate::limits::{
+    BOOT_GRACE_PERIOD, CLUSTER_RECHECK_INTERVAL, FENCING_HEARTBEAT_INTERVAL,
+    MIN_CLUSTER_RECHECK_INTERVAL,
+};
 use crate::message::Message;
 use crate::node_list::{
     NodeList, cluster_node_states, configured_nodes, matches_node_list, was_seen_since_site_start,
@@ -191,6 +194,7 @@ impl Node {
                 self.message_tags_blocking_plan.insert(tag);
                 return;
             }
+            self.publish_inherited_fencing_targets();
             let planned = self.compute_plan(clock, &lost_tickets);
             self.step_controller(clock, controller::Input::Planned(planned));
         }
@@ -386,6 +390,8 @@ impl Node {
         let reason = self.fencing_policy.fencing_reasons_by_node.get(&node).cloned();
         let reason = reason.unwrap_or_else(|| "required by the scheduler".to_owned());
         if action != "on" {
+            self.fencing_heartbeat_deadlines
+                .insert(call, clock.monotonic + FENCING_HEARTBEAT_INTERVAL);
             let attributes = [
                 ("call", call.to_string()),
                 ("node", node.clone()),

@@ -4,9 +4,11 @@ use tierce_cib::patch::{DiffError, apply, diff};
 use tierce_cib::time::Moment;
 use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::views::orphans::annotate_orphans;
+use tierce_cib::views::ticket_deps::ticket_dependencies;
 use tierce_cib::xml::Document;
 use tierce_ring::Guarantee;
 use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::schedule;
 
 use super::Node;
 use super::agent::UnconfirmedResult;
@@ -65,6 +67,28 @@ impl Node {
         }
     }
 
+    /// A release finds a deleted resource only by its history, which is missing between a cleanup
+    /// and the next probe.
+    fn reject_unprobed_deletions(&self, new: &Document, now: Moment) -> Result<(), ChangeError> {
+        let mut tickets = self.releasing_tickets();
+        tickets.extend(self.terms_by_granted_ticket.keys().cloned());
+        let kept = ticket_dependencies(new);
+        let mut deleted = ticket_dependencies(self.replica.cib());
+        deleted.retain(|id, _| !kept.contains_key(*id));
+        if tickets.is_empty() || deleted.is_empty() {
+            return Ok(());
+        }
+        let mut live = self.replica.clone_cib();
+        // A CIB that the scheduler rejects must remain correctable.
+        let Ok(plan) = schedule(&mut live, now) else { return Ok(()) };
+        for (resource, node) in tickets.iter().flat_map(|ticket| plan.unprobed_resources(ticket)) {
+            if deleted.contains_key(resource.as_str()) {
+                return Err(ChangeError::DeletesUnprobedResource { resource, node });
+            }
+        }
+        Ok(())
+    }
+
     /// Compares `new` with the live CIB, without changing anything.
     pub fn predict_consequences(&self, new: &Document, now: Moment) -> Vec<Consequence> {
         predict_consequences(self.replica.cib(), new, &self.effective_node_list(), now)
@@ -72,7 +96,7 @@ impl Node {
 
     /// Checks the patch against the local replica, and broadcasts it. The other nodes need not
     /// repeat the checks, because a patch applies to only one version of the CIB.
-    pub(super) fn submit_patch(&mut self, request_id: u64, patchset: String) {
+    pub(super) fn submit_patch(&mut self, now: Moment, request_id: u64, patchset: String) {
         let live = self.replica.cib();
         let changed =
             Document::parse(patchset.as_str()).ok().and_then(|patch| apply(live, &patch).ok());
@@ -90,6 +114,9 @@ impl Node {
         if let Err(error) = self
             .require_cib_and_quorum()
             .and_then(|()| reject_blocking_consequences(consequences.unwrap_or_default()))
+            .and_then(|()| {
+                changed.as_ref().map_or(Ok(()), |new| self.reject_unprobed_deletions(new, now))
+            })
         {
             return self.respond(request_id, Err(error));
         }
@@ -134,6 +161,7 @@ impl Node {
             reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
         }
         let mut new = with_replaced_configuration(live, &push.new_cib, &self.effective_node_list());
+        self.reject_unprobed_deletions(&new, clock.wall)?;
         version.bumped(ChangeScope::Configuration).write_to(&mut new);
         annotate_orphans(live, &mut new);
         let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;

@@ -10,9 +10,10 @@ use tierce_ring::{Guarantee, NodeId};
 use tierce_scheduler::history::StatusChange;
 
 use super::Node;
-use crate::io::{ClockReading, FENCING_PENDING_SUFFIX};
-use crate::limits::RUNNING_FENCING_TIMEOUT;
+use crate::io::{ClockReading, FENCING_PENDING_SUFFIX, INHERITED_FENCING_ATTR};
+use crate::limits::{FENCING_HEARTBEAT_INTERVAL, RUNNING_FENCING_TIMEOUT};
 use crate::message::Message;
+use crate::node_list::cluster_node_states;
 use crate::replica::fencing_history;
 
 #[derive(Debug)]
@@ -41,6 +42,13 @@ impl Node {
         if let Message::CommandResult { call, .. } = message {
             return self.end_fencings(now, |entry| entry_call_id(entry) == Some(*call));
         }
+        // An unknown fencing is ignored. After a split of two nodes, each may be fencing the other,
+        // and avoiding both would stop the service.
+        if let Message::FencingHeartbeat { call } = message
+            && let Some(fencing) = self.running_fencings.get_mut(call)
+        {
+            fencing.expires_at = now + RUNNING_FENCING_TIMEOUT;
+        }
         let Message::Status(changes) = message else { return };
         for change in changes {
             if let StatusChange::Fenced { node } = change {
@@ -65,6 +73,15 @@ impl Node {
             if has_ended(&fencing.history_entry) {
                 let ends_at = if fencing.is_inherited { noticed_at } else { now };
                 fencing.expires_at = fencing.expires_at.min(ends_at);
+            }
+        }
+    }
+
+    pub(super) fn send_fencing_heartbeats(&mut self, now: Duration) {
+        for (call, due_at) in self.fencing_heartbeat_deadlines.clone() {
+            if due_at <= now {
+                self.fencing_heartbeat_deadlines.insert(call, now + FENCING_HEARTBEAT_INTERVAL);
+                self.submit_to_ring(&Message::FencingHeartbeat { call }, Guarantee::Agreed);
             }
         }
     }
@@ -104,6 +121,28 @@ impl Node {
         self.inherited_fencings()
             .filter_map(|fencing| entry_attribute(&fencing.history_entry, "node"))
             .filter(move |target| self.member_names().values().any(|name| name == *target))
+    }
+
+    /// Call this for each plan, so that status names the nodes that the plan avoids.
+    pub(super) fn publish_inherited_fencing_targets(&mut self) {
+        let mut changes = Vec::new();
+        for (node, state) in cluster_node_states(self.replica.cib()) {
+            let is_target = self.inherited_fencing_targets().any(|target| target == node);
+            let is_marked = state.child("transient_attributes").is_some_and(|sets| {
+                sets.descendants().any(|pair| pair.attr("name") == Some(INHERITED_FENCING_ATTR))
+            });
+            if is_target != is_marked {
+                changes.push(StatusChange::TransientAttribute {
+                    node: node.to_owned(),
+                    name: INHERITED_FENCING_ATTR.to_owned(),
+                    value: is_target.then(|| "true".to_owned()),
+                });
+            }
+        }
+        if !changes.is_empty() {
+            let tag = self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
+            self.message_tags_blocking_plan.insert(tag);
+        }
     }
 
     pub(super) fn next_inherited_fencing_expiry(&self) -> Option<Duration> {

@@ -284,14 +284,14 @@ fn node_that_rejoins_during_its_fencing_runs_nothing_until_that_has_ended() {
     }
 }
 
-/// Returns a site, its coordinator, and a rejoined node that the coordinator switches off in about
-/// 30 s. That node is the coordinator's successor if `is_successor` is set.
-fn site_with_slow_fencing(is_successor: bool) -> (SimSite, usize, usize) {
+/// Returns a site, its coordinator, and a rejoined node that the coordinator began to fence 10 s
+/// ago. That node is the coordinator's successor if `is_successor` is set.
+fn site_with_slow_fencing(is_successor: bool, delay_ms: u64) -> (SimSite, usize, usize) {
     let mut site = SimSite::new(3, 6);
     site.run_until_settled(20_000);
     let coordinator = site.coordinator().unwrap();
     let target = (0..3).filter(|i| *i != coordinator).nth(usize::from(!is_successor)).unwrap();
-    site.extra_fencing_delay_ms = 40_000;
+    site.extra_fencing_delay_ms = delay_ms;
     site.set_partitioned(&[target], true);
     site.run_for(5_000);
     site.set_partitioned(&[target], false);
@@ -308,7 +308,7 @@ fn resource_hosts(site: &SimSite) -> Vec<usize> {
 #[test]
 fn new_coordinator_avoids_target_of_running_fencing_until_result_or_timeout() {
     for (is_successor, has_result) in [(false, true), (true, true), (true, false)] {
-        let (mut site, former, target) = site_with_slow_fencing(is_successor);
+        let (mut site, former, target) = site_with_slow_fencing(is_successor, 40_000);
         site.unfenceable_machines.insert(former);
         site.set_partitioned(&[former], true);
         site.run_for(8_000);
@@ -328,8 +328,23 @@ fn new_coordinator_avoids_target_of_running_fencing_until_result_or_timeout() {
 }
 
 #[test]
+fn new_coordinator_avoids_and_marks_the_target_throughout_a_long_fencing() {
+    let (mut site, former, target) = site_with_slow_fencing(false, 110_000);
+    site.unfenceable_machines.insert(former);
+    site.set_partitioned(&[former], true);
+    site.run_for(8_000);
+    site.set_partitioned(&[former], false);
+    for (ms, is_avoided) in [(80_000, true), (40_000, false)] {
+        site.run_for(ms);
+        assert_ne!(resource_hosts(&site).contains(&target), is_avoided, "{:#?}", site.log);
+        let cib = site.cib_text(former);
+        assert_eq!(cib.contains(tierce_coordinator::INHERITED_FENCING_ATTR), is_avoided);
+    }
+}
+
+#[test]
 fn target_of_running_fencing_is_used_once_the_former_coordinator_is_fenced() {
-    let (mut site, former, target) = site_with_slow_fencing(false);
+    let (mut site, former, target) = site_with_slow_fencing(false, 40_000);
     site.power_off(former);
     site.run_for(20_000);
     assert!(resource_hosts(&site).contains(&target), "{:#?}", site.log);

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::{ArgGroup, Parser};
+use tierce_cib::views::orphans::is_ticket_orphan;
 use tierce_cib::views::ticket_deps::ticket_dependencies;
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Diagnose, Diagnosis};
@@ -15,6 +16,7 @@ use super::nvpairs::NvPairSets;
 use super::{
     CommandContext, CommandError, CommandOutput, join_lines, parse_args, parse_duration_option,
 };
+use crate::findings::is_failed_stop;
 
 /// Locates a resource, reads and changes its parameters, or clears its failures.
 #[derive(Debug, Parser)]
@@ -92,6 +94,11 @@ pub(super) fn crm_resource(
         return Ok(CommandOutput::from_stdout(join_lines(ids)));
     }
     if args.cleanup || args.refresh {
+        if let Some(id) = args.resource.as_deref()
+            && let Some(output) = confirm_orphan_stop(&context.cib, id, args.node.as_deref())
+        {
+            return Ok(output);
+        }
         let resource = match args.resource.as_deref() {
             Some(id) if !args.force => top_level_resource(&context.cib, id)?.id(),
             id => id,
@@ -226,6 +233,28 @@ pub fn clean_up_resource(socket: &Path, resource: &str) -> Result<(), CommandErr
     .map(drop)
 }
 
+/// No probe can check a deleted resource. So if its stop has failed, a cleanup that names it counts
+/// as the operator's word that it has stopped. Returns `None` for any other resource.
+fn confirm_orphan_stop(cib: &Document, id: &str, node: Option<&str>) -> Option<CommandOutput> {
+    if find_resource(cib, id).is_ok() {
+        return None;
+    }
+    let states = cib.root().child("status")?.children_named("node_state");
+    let mut changes = Vec::new();
+    for state in states.filter(|s| node.is_none_or(|node| s.attr("uname") == Some(node))) {
+        let name = state.attr("uname").unwrap_or_default();
+        let failed = state.descendants().filter(|history| history.children().any(is_failed_stop));
+        for rsc in failed.filter_map(Element::id).filter(|rsc| rsc.split(':').next() == Some(id)) {
+            let (node, rsc) = (name.to_owned(), rsc.to_owned());
+            changes.extend([
+                StatusChange::ClearFailures { node: node.clone(), rsc: rsc.clone(), op: None },
+                StatusChange::DeleteHistoryAfterStop { node, instance: rsc.clone(), rsc },
+            ]);
+        }
+    }
+    (!changes.is_empty()).then(|| CommandOutput::from_status_changes(changes))
+}
+
 /// Builds the changes that clear failures and history, so that the cluster probes the resources
 /// again. `operation` has the form `monitor_10000`, and selects the failures of that operation.
 fn build_cleanup_changes(
@@ -251,6 +280,7 @@ fn build_cleanup_changes(
     for state in states.filter(|s| node.is_none_or(|node| s.attr("uname") == Some(node))) {
         let name = state.attr("uname").unwrap_or_default();
         let histories = state.descendants().filter(|e| e.name() == "lrm_resource");
+        let histories = histories.filter(|history| !is_ticket_orphan(*history));
         for rsc in histories.filter_map(Element::id).filter(|rsc| is_selected(rsc)) {
             if !include_healthy && !resource_has_failed_on_node(state, rsc, operation) {
                 continue;

@@ -326,3 +326,17 @@ fn cleanup_extends_to_the_group_and_can_select_an_operation() {
         assert_eq!(!result.cib_xml.contains("fail-count-w"), is_cleared, "{options}");
     }
 }
+
+#[test]
+fn cleanup_erases_an_orphan_only_by_name_and_after_a_failed_stop() {
+    let cib = sample_cib("n1")
+        .replace(r#"<lrm_resource id="w""#, r#"<lrm_resource id="old" tierce-tickets="T""#)
+        .replace(r#"operation="start""#, r#"operation="stop""#)
+        .replace(r#"call-id="6" rc-code="0""#, r#"call-id="6" rc-code="1""#);
+    for (line, is_kept) in
+        [("crm_resource --refresh", true), ("crm_resource --cleanup -r old", false)]
+    {
+        let result = run_lines(cib.clone(), &[line]);
+        assert_eq!(result.cib_xml.contains("tierce-tickets"), is_kept, "{line}");
+    }
+}

@@ -22,11 +22,12 @@ pub struct FinishedOperation {
 }
 
 impl FinishedOperation {
-    /// Returns `None` for a probe, and for a pending action, whose call id is -1.
+    /// Returns `None` for a probe, and for a pending action, whatever its call id.
     fn from_lrm_rsc_op(operation: Element<'_>) -> Option<Self> {
         let number = |name: &str| operation.attr(name)?.parse::<u64>().ok();
         let action = operation.attr("operation")?;
-        if action == "monitor" && number("interval") == Some(0) {
+        let is_probe = action == "monitor" && number("interval") == Some(0);
+        if is_probe || operation.attr("op-status") == Some("-1") {
             return None;
         }
         Some(Self {
@@ -90,6 +91,8 @@ mod tests {
             )
         });
         let xml = format!(r#"<lrm_resource id="web">{}</lrm_resource>"#, operations.concat());
+        let pending = xml.replace("rc-code", "op-status='-1' rc-code");
+        assert!(read_operation_results(&Document::parse(pending).unwrap()).is_empty());
         let results = read_operation_results(&Document::parse(xml).unwrap());
         let actions: Vec<_> = results.iter().map(|r| (&*r.resource, &*r.action)).collect();
         assert_eq!(actions, [("web", "start")]);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tierce_cib::views::orphans::is_ticket_orphan;
 use tierce_coordinator::{HeldLease, Input, NodeCommand};
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Operation, OperationResult, Task as OperationTask};
@@ -11,6 +12,7 @@ use tokio::task::AbortHandle;
 
 use super::address_repair::{AddressLoss, monitored_address, reports_missing_address};
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
+use crate::findings::find_node_state;
 use crate::guard::{ArmError, ArmResultReceiver, GuardHandle};
 use crate::interfaces::wait_for_address_removal;
 use crate::{actions, ticket_resources};
@@ -97,12 +99,30 @@ impl NodeTask {
             self.arm_guard_for_operation(&operation, leases),
         );
         let runtime_dir = self.settings.runtime_dir();
+        let is_ocf_orphan_stop = record.task == OperationTask::Stop
+            && record.class == "ocf"
+            && find_node_state(self.node.cib(), &record.node).is_some_and(|state| {
+                state
+                    .descendants()
+                    .any(|e| e.id() == Some(record.rsc.as_str()) && is_ticket_orphan(e))
+            });
         self.background_tasks.spawn(async move {
             let not_started =
                 |reason: String| actions::build_operation_result(1, None, reason, Duration::ZERO);
             let has_expired =
                 || deadline.is_some_and(|deadline| deadline <= read_clock().monotonic);
             slot.wait_for_earlier_activations().await;
+            // An orphan's history can outlast a reboot, or a stop by the guard. Its parameters have
+            // then gone with its record, so the agent's stop could fail and get this node fenced.
+            if is_ocf_orphan_stop
+                && action_executor.executor.record_store().get(&operation.record.rsc, false)
+                    == Ok(None)
+                && !action_executor.executor.record_store().is_under_ticket(&operation.record.rsc)
+            {
+                let result =
+                    actions::build_operation_result(0, None, String::new(), Duration::ZERO);
+                return BackgroundTaskOutcome::ResourceAgentRan { call, operation, result };
+            }
             let (was_recorded, mut disarmed) = (!arming.is_empty(), false);
             for arming in arming {
                 let arming = tokio::select! {
@@ -164,12 +184,16 @@ impl NodeTask {
         // Skip a resource that is recorded under a ticket again, because it has been restarted
         // since the guard stopped it.
         resources.retain(|rsc| !self.action_executor.executor.record_store().is_under_ticket(rsc));
-        for rsc in &resources {
+        let mut changes = Vec::new();
+        for rsc in resources {
             self.raise_alarm(format!("the guard has stopped {rsc}: its lease ran out"));
-            self.running_resources.remove(rsc);
+            self.running_resources.remove(&rsc);
+            self.cancel_recurring_operations(&rsc);
+            let (node, instance) = (self.settings.node.clone(), rsc.clone());
+            changes.push(StatusChange::DeleteHistoryAfterStop { node, rsc, instance });
         }
         self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
-        self.reprobe_resources(resources);
+        self.submit_status_changes(changes);
     }
 
     /// Clears the history of these resources on this node, so that they are reprobed and no failure

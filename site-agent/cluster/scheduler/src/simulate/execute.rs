@@ -104,7 +104,7 @@ fn execute_action(
                 transition.rscs[rsc].id
             );
             let instance = transition.rscs[rsc].id.clone();
-            execution.status_changes.push(StatusChange::DeleteHistory {
+            execution.status_changes.push(StatusChange::DeleteHistoryAfterStop {
                 node,
                 rsc: transition.resource_id_in_history(rsc, a.node),
                 instance,
@@ -126,7 +126,11 @@ fn execute_action(
                     transition.resource_id_in_history(rsc, a.node),
                     transition.rscs[rsc].id.clone(),
                 );
-                execution.status_changes.push(StatusChange::DeleteHistory { node, rsc, instance });
+                execution.status_changes.push(StatusChange::DeleteHistoryAfterStop {
+                    node,
+                    rsc,
+                    instance,
+                });
             }
             true
         }

@@ -635,6 +635,17 @@ mod tests {
     }
 
     #[test]
+    fn short_stop_budget_under_pacemaker_yields_warning() {
+        for (profile, expected) in [("lan", true), ("wan", false)] {
+            let keys = format!("profile = '{profile}'\ncluster.manager = 'pacemaker'");
+            let mut config = unvalidated_config_with_edit("profile = \"metro-fast\"", &keys);
+            config.tickets[0].stop_budget = None;
+            let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
+            assert_eq!(warnings.iter().any(|w| w.contains("reloads systemd")), expected);
+        }
+    }
+
+    #[test]
     fn default_profile_is_reported_as_info() {
         let config = unvalidated_config_with_edit("profile = \"metro-fast\"\n", "");
         let infos = messages_at_level(&config, DiagnosticLevel::Info);

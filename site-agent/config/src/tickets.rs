@@ -11,6 +11,7 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition};
 use tierce_ticket::ids::{AttributeName, TicketName};
 use tierce_ticket::limits;
+use tierce_ticket::timing::Profile;
 
 use crate::check::{ConfigChecker, DiagnosticLevel};
 use crate::error_context::closest_match;
@@ -63,6 +64,7 @@ impl ConfigChecker {
                 );
             }
         }
+        self.check_stop_budget_under_pacemaker(config);
         self.check_evacuation_order(config);
         let mut names = BTreeSet::new();
         let mut resources = BTreeSet::new();
@@ -205,6 +207,23 @@ impl ConfigChecker {
             );
         }
         self.check_required_attributes(ticket, &key_location("require"));
+    }
+
+    /// The comparison with the stop timeouts misses this, because it ignores default timeouts.
+    fn check_stop_budget_under_pacemaker(&mut self, config: &Config) {
+        let budgets = config.tickets.iter().filter_map(|ticket| ticket.stop_budget);
+        let shortest = budgets.map(|budget| budget.0).fold(self.timing.stop_budget, Ord::min);
+        if config.cluster.as_ref().is_some_and(|cluster| cluster.manager == Manager::Pacemaker)
+            && shortest <= Profile::Lan.timing().stop_budget
+        {
+            let message = format!(
+                "Pacemaker reloads systemd when it stops a unit, which can use up a stop budget of \
+                 {}: the guard then takes its last resort",
+                Span(shortest)
+            );
+            let hint = "if a ticket has systemd units, use the stop budget of the profile wan";
+            self.report_warning("[cluster] manager", message, hint);
+        }
     }
 
     fn check_required_attributes(&mut self, ticket: &TicketConfig, location: &str) {

@@ -109,7 +109,8 @@ pub(super) async fn run(
         // The node name is empty until Pacemaker has reported it. The request is sent anyway,
         // because the follower already needs its lease.
         let node = runner.backend().follower_node_name().unwrap_or_default();
-        request_tx.send_replace(LeaseRequest { node, ..lease.build_request() });
+        let idle_tickets = runner.backend().locally_idle_tickets();
+        request_tx.send_replace(LeaseRequest { node, idle_tickets, ..lease.build_request() });
     };
     poller.abort();
     // Leave running services to the guard while the lease lasts, so an upgrade interrupts nothing.
@@ -387,6 +388,7 @@ impl FollowerLease {
         LeaseRequest {
             node: String::new(),
             active_tickets: active_names,
+            idle_tickets: Vec::new(),
             guard_error: self.guard_error.clone(),
         }
     }

@@ -156,6 +156,17 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// The tickets under which, at the last poll, nothing ran or could start on this node.
+    fn locally_idle_tickets(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Called after `observe_site` has failed. Returns true if the ticket should run, but each node
+    /// confirms that it is idle.
+    fn is_down_on_all_nodes(&self, _ticket: &str) -> bool {
+        false
+    }
+
     /// Applies the backend's part of a reloaded configuration, or refuses the reload. `active`
     /// lists the tickets whose resources may be running.
     async fn reload_config(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_api::finding::Finding;
+use tierce_api::finding::{Cause, Finding};
 use tierce_cluster::observation::definitions::DefinitionsByTicket;
 use tierce_cluster::observation::dns::DnsParameters;
 use tierce_cluster::observation::node_log_remedy;
@@ -29,6 +29,9 @@ use crate::backend::{
     UnusedTicketPolicy,
 };
 
+/// Polls that fail for less than this, as when a daemon respawns, cause no finding.
+const POLL_ERROR_GRACE: Duration = Duration::from_secs(5);
+
 pub(super) struct SiteMonitor {
     backend: Arc<dyn SiteBackend>,
     site: String,
@@ -41,6 +44,7 @@ pub(super) struct SiteMonitor {
     /// Keyed by ticket name.
     crash_loop_detectors: BTreeMap<String, CrashLoopDetector>,
     poll_error: Option<BackendError>,
+    polls_failing_since: Option<HolderTime>,
     /// A follower (the agent on another Pacemaker node) that has been silent for this long counts
     /// as having no guard.
     follower_silence_timeout: Duration,
@@ -60,12 +64,25 @@ impl SiteMonitor {
             is_polling: false,
             crash_loop_detectors: BTreeMap::new(),
             poll_error,
+            polls_failing_since: None,
             follower_silence_timeout: follower_timeout,
         }
     }
 
     pub(super) fn not_ready_reason(&self) -> Option<String> {
         self.backend.not_ready_reason(self.poll_error.as_ref()?)
+    }
+
+    fn lasting_poll_error_finding(&self) -> Option<Finding> {
+        let is_lasting = self.poll_started_at.since(self.polls_failing_since?) >= POLL_ERROR_GRACE;
+        let text = self.not_ready_reason().filter(|_| is_lasting)?;
+        Some(Finding::site_fault(text, remedy!("systemctl start pacemaker")))
+    }
+
+    fn stopped_cluster_finding(&self, ticket: &str) -> Option<Finding> {
+        let Finding { remedy, .. } = self.lasting_poll_error_finding()?;
+        let text = "Pacemaker is stopped, and no node runs the service";
+        self.backend.is_down_on_all_nodes(ticket).then(|| Finding::not_running(text, remedy))
     }
 
     /// Explains why the cluster does not start the service of a held ticket. Ignores an observation
@@ -75,6 +92,9 @@ impl SiteMonitor {
         settings: &TicketSettings,
         last_action_at: HolderTime,
     ) -> Option<Finding> {
+        if let Some(finding) = self.stopped_cluster_finding(&settings.name) {
+            return Some(finding);
+        }
         let state = self
             .observation
             .tickets
@@ -141,6 +161,7 @@ impl SiteMonitor {
     ) -> Vec<Finding> {
         let primaries = tickets.filter_map(|settings| self.cannot_promote_finding(settings));
         let mut findings: Vec<_> = primaries.chain(self.observation.findings.clone()).collect();
+        findings.extend(self.lasting_poll_error_finding());
         if let Some(followers) = self.backend.follower_leases() {
             let guard_errors =
                 followers.recent_guard_status(self.follower_silence_timeout, clock::now());
@@ -206,8 +227,11 @@ impl SiteMonitor {
             && self.observation.tickets.get(ticket).is_some_and(|state| state.is_stop_guaranteed)
     }
 
-    /// Returns `None` also if the last poll has failed.
+    /// Returns `None` also if the last poll has failed, unless all nodes confirm the outage.
     pub(super) fn unrecoverable_reason(&self, ticket: &str) -> Option<UnrecoverableReason> {
+        if self.stopped_cluster_finding(ticket).is_some() {
+            return Some(UnrecoverableReason::NoUsableNode);
+        }
         self.observation
             .tickets
             .get(ticket)?
@@ -221,7 +245,7 @@ impl SiteMonitor {
     }
 
     /// Returns a reason to refuse a grant: no node could promote the data, or no Pacemaker resource
-    /// depends on the ticket.
+    /// depends on the ticket or would start.
     pub(super) fn grant_refusal_reason(&self, settings: &TicketSettings) -> Option<String> {
         let ticket = &settings.name;
         // A missing primary resource does not block a grant, because an operator may have created
@@ -232,12 +256,20 @@ impl SiteMonitor {
         {
             return Some(format!("{text}; {remedy}"));
         }
+        if self.backend.unused_ticket_policy() != UnusedTicketPolicy::Block {
+            return None;
+        }
+        let mut unfit = self.observation.findings.iter().filter(|f| f.cause == Cause::StandbyUnfit);
+        if let Some(Finding { text, remedy, .. }) =
+            unfit.find(|f| f.ticket.as_ref() == Some(ticket))
+        {
+            return Some(format!("{text}; {remedy}"));
+        }
         let state = self.observation.tickets.get(ticket)?;
         let reason = || {
             format!("no resource of this Pacemaker depends on it: add an rsc_ticket for {ticket}")
         };
-        (!state.has_dependents && self.backend.unused_ticket_policy() == UnusedTicketPolicy::Block)
-            .then(reason)
+        (!state.has_dependents).then(reason)
     }
 
     fn other_online_nodes(&self) -> impl Iterator<Item = &String> {
@@ -346,6 +378,8 @@ impl RunnerTask {
             (Some(_), None) => tracing::info!("connected to the local cluster"),
             _ => {}
         }
+        let since = self.site_monitor.polls_failing_since.unwrap_or(now);
+        self.site_monitor.polls_failing_since = poll_error.is_some().then_some(since);
         self.site_monitor.poll_error = poll_error;
         self.report_readiness();
         if self.site_monitor.poll_error.is_none() {

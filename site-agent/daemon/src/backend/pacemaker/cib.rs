@@ -8,11 +8,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_cib::ids::IdIndex;
+use tierce_cib::rules::RuleContext;
 use tierce_cib::time::Moment;
+use tierce_cib::values::is_true;
+use tierce_cib::views::options::ClusterOptions;
 use tierce_cib::xml::{Document, Element, escaped};
+use tierce_cluster::findings::online_nodes_not_in_standby_or_maintenance;
 use tierce_cluster::observation::tickets::{
     ServiceState, compute_plan_and_service_states, online_nodes, ticket_dependents,
 };
+use tierce_remedy::remedy;
 use tierce_scheduler::{StopOperation, schedule};
 
 use crate::backend::{BackendError, ResourceActivity};
@@ -106,6 +113,34 @@ fn constraint_matches(
         && has_attr("operation", "not_defined")
 }
 
+/// Returns a finding for each ticket that is not granted, if Pacemaker would start nothing.
+pub(super) fn takeover_findings(
+    doc: &Document,
+    states: &BTreeMap<String, ServiceState>,
+) -> Vec<Finding> {
+    let is_in_maintenance = is_true(
+        ClusterOptions::from_document(doc, &IdIndex::new(doc), &RuleContext::default())
+            .get("maintenance-mode"),
+    );
+    let (reason, remedy) = if is_in_maintenance {
+        ("Pacemaker is in maintenance", remedy!("pcs property set maintenance-mode=false"))
+    } else if online_nodes_not_in_standby_or_maintenance(doc).is_empty() {
+        (
+            "each node is down, on standby or in maintenance",
+            remedy!("pcs node unstandby NODE, or: pcs node unmaintenance NODE"),
+        )
+    } else {
+        return Vec::new();
+    };
+    let ungranted = states.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
+    let findings = ungranted.map(|(ticket, _)| {
+        let text = format!("a takeover of {ticket} would start nothing: {reason}");
+        let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy.clone());
+        Finding { ticket: Some(ticket.clone()), ..finding }
+    });
+    findings.collect()
+}
+
 /// Returns each ticket's state, and the operations that stop its dependents on `node`.
 pub(super) fn ticket_states_and_stops(
     doc: &mut Document,
@@ -189,9 +224,13 @@ pub(super) fn treat_pending_stops_as_active(doc: &mut Document) {
 
 /// Describes the resources that would stay active, or would still have to stop, if `ticket` were
 /// revoked. As a side effect, marks the ticket as revoked in `doc`.
+///
+/// `recorded_ids` names the resources that this node has recorded under the ticket. Pacemaker's CIB
+/// does not say which ticket a deleted resource needed.
 pub(super) fn describe_unstopped_resources(
     doc: &mut Document,
     ticket: &str,
+    recorded_ids: &BTreeSet<String>,
     now: Moment,
 ) -> Result<Vec<String>, BackendError> {
     // Plan as if the ticket were revoked, so that all dependents have to stop.
@@ -210,6 +249,10 @@ pub(super) fn describe_unstopped_resources(
     let steps = plan.steps();
     remaining.extend(
         release.step_numbers.iter().filter_map(|n| Some(steps.get(n - 1)?.description.clone())),
+    );
+    let orphans = plan.orphans_awaiting_stop();
+    remaining.extend(
+        orphans.intersection(recorded_ids).map(|id| format!("{id} (deleted from the CIB)")),
     );
     Ok(remaining)
 }
@@ -436,6 +479,26 @@ mod tests {
     }
 
     #[test]
+    fn maintenance_or_standby_makes_a_target_unfit_but_not_a_holder() {
+        let count = |text: &str| {
+            let mut doc = Document::parse(text.to_owned()).unwrap();
+            let states = BTreeMap::from([("t".to_owned(), service_state(&mut doc))]);
+            takeover_findings(&doc, &states).len()
+        };
+        for (end, name, expected) in [
+            ("</cluster_p", "maintenance-mode", 1),
+            ("</instance_a", "standby", 1),
+            ("</instance_a", "other", 0),
+        ] {
+            let status = node_status_xml("<nvpair id='y' name='y' value='y'/>", 7);
+            let pair = format!("<nvpair id='x' name='{name}' value='true'/>{end}");
+            let held = build_cib(WEB_TICKET_CONSTRAINT, &status).to_xml().replace(end, &pair);
+            assert_eq!(count(&held), 0, "{name}");
+            assert_eq!(count(&held.replace(r#"granted="true""#, "")), expected, "{name}");
+        }
+    }
+
+    #[test]
     fn resource_with_pending_stop_counts_as_active() {
         let done = r#"call-id="1" rc-code="0" op-status="0""#;
         let pending = r#"call-id="-1" rc-code="193" op-status="-1""#;
@@ -446,8 +509,31 @@ mod tests {
         );
         assert!(!schedule(&mut doc.clone(), now).unwrap().stop_operations("t", "n1")[0].active);
         treat_pending_stops_as_active(&mut doc);
-        assert!(!describe_unstopped_resources(&mut doc.clone(), "t", now).unwrap().is_empty());
+        let unstopped = describe_unstopped_resources(&mut doc.clone(), "t", &BTreeSet::new(), now);
+        assert!(!unstopped.unwrap().is_empty());
         assert!(schedule(&mut doc, now).unwrap().stop_operations("t", "n1")[0].active);
+    }
+
+    #[test]
+    fn release_waits_for_deleted_resource_only_if_recorded_under_the_ticket() {
+        let now = Moment::from_epoch_seconds(1_700_000_000, 0).unwrap();
+        let unstopped = |status: &str, recorded_id: &str| {
+            // The configuration has no resource `old`.
+            let mut doc = build_cib("", &status.replace("web", "old"));
+            treat_pending_stops_as_active(&mut doc);
+            let recorded_ids = BTreeSet::from([recorded_id.to_owned()]);
+            describe_unstopped_resources(&mut doc, "t", &recorded_ids, now).unwrap()
+        };
+        let running = node_status_xml("", 0);
+        let stopped = running.replace("start", "stop");
+        let stopping = stopped.replace(
+            r#"call-id="1" rc-code="0" op-status="0""#,
+            r#"call-id="-1" rc-code="193" op-status="-1""#,
+        );
+        assert_eq!(unstopped(&running, "old"), ["old (deleted from the CIB)"]);
+        assert_eq!(unstopped(&stopping, "old"), ["old (deleted from the CIB)"]);
+        assert!(unstopped(&stopped, "old").is_empty());
+        assert!(unstopped(&running, "other").is_empty());
     }
 
     #[test]

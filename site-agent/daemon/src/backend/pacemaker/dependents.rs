@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fs, io};
 
 use tierce_api::finding::Finding;
-use tierce_cib::xml::Document;
+use tierce_cib::xml::{Document, Element};
 use tierce_cluster::findings::{UNCONTAINED_RESOURCE_ATTR_PREFIX, node_attributes_with_prefix};
 use tierce_config::Config;
 use tierce_executor::containment::Containment;
@@ -50,6 +50,8 @@ pub(super) struct DependentResourceTracker {
 struct DependentListing {
     tickets: BTreeSet<String>,
     records: Vec<ResourceRecord>,
+    /// The ids of deleted resources that Pacemaker still has to stop on some node.
+    orphans_awaiting_stop: BTreeSet<String>,
     /// Why a resource is not contained, by resource id, as this node has published it in the node
     /// attributes that start with [`UNCONTAINED_RESOURCE_ATTR_PREFIX`].
     published_uncontained_reasons: BTreeMap<String, String>,
@@ -139,17 +141,23 @@ impl DependentResourceTracker {
         }
         let mut obsolete = store.list().0;
         obsolete.retain(|old| !records.iter().any(|new| is_same_resource_and_role(new, old)));
-        if !obsolete.is_empty() {
-            // A deleted resource stays under its tickets until Pacemaker has stopped it.
+        let orphans_awaiting_stop = if obsolete.is_empty() {
+            BTreeSet::new()
+        } else {
+            // A deleted resource stays under its tickets until Pacemaker has stopped it on every
+            // node, because the active agent's records tell a release what to wait for.
             let plan = schedule(doc, current_moment()?).map_err(BackendError::invalid_cib)?;
-            let orphans = plan.active_orphans_on(node);
-            obsolete.retain(|old| !orphans.contains(&old.id));
-        }
+            let (local, anywhere) = (plan.active_orphans_on(node), plan.orphans_awaiting_stop());
+            obsolete.retain(|old| !local.contains(&old.id) && !anywhere.contains(&old.id));
+            anywhere
+        };
         for old in obsolete {
-            // Keep the record of a unit that was deleted from the CIB. `UnitSupervisor` removes it
-            // once the unit has stopped.
-            let is_deleted = executor.is_systemd_unit(&old) && !configured.contains_key(&old.id);
-            if !is_deleted {
+            // A cleanup makes Pacemaker forget a deleted resource that still runs. So keep its
+            // record, which `UnitSupervisor` removes after a probe.
+            let may_run = executor.is_systemd_unit(&old)
+                || (may_run_untracked(&old, &records)
+                    && !has_identical_primitive(doc, &old.agent, &old.params));
+            if !may_run || configured.contains_key(&old.id) {
                 executor.adopt_resource(&ResourceRecord { tickets: Vec::new(), ..old.clone() })?;
                 store.remove(&old.id, old.promoted);
             }
@@ -172,6 +180,7 @@ impl DependentResourceTracker {
         let listing = DependentListing {
             tickets: stops.keys().cloned().collect(),
             records: records.clone(),
+            orphans_awaiting_stop,
             published_uncontained_reasons: reports,
         };
         self.listing.send_if_modified(|old| std::mem::replace(old, listing) != *old);
@@ -278,6 +287,39 @@ fn is_same_resource_and_role(a: &ResourceRecord, b: &ResourceRecord) -> bool {
     (&a.id, a.promoted) == (&b.id, b.promoted)
 }
 
+/// True if `old` was last seen running under a ticket, and is not in `current` under another name.
+fn may_run_untracked(old: &ResourceRecord, current: &[ResourceRecord]) -> bool {
+    let is_renamed = current.iter().any(|new| {
+        let mut names = old.params.keys().chain(new.params.keys());
+        new.agent == old.agent
+            && old.params.keys().any(|name| !is_pacemaker_param(name))
+            && names.all(|name| {
+                is_pacemaker_param(name) || old.params.get(name) == new.params.get(name)
+            })
+    });
+    old.active && !old.tickets.is_empty() && old.to_spec().is_ok() && !is_renamed
+}
+
+/// Recognises a renamed resource that has no record, because it no longer depends on a ticket.
+/// Ignores rules, templates and inherited parameters. Without parameters, only the id identifies a
+/// resource, so nothing matches.
+fn has_identical_primitive(doc: &Document, agent: &str, params: &BTreeMap<String, String>) -> bool {
+    let own = params.iter().filter(|(name, _)| !is_pacemaker_param(name));
+    let expected: BTreeSet<_> = own.map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    !expected.is_empty()
+        && doc.root().descendants().filter(|e| e.name() == "primitive").any(|primitive| {
+            let parts = ["class", "provider", "type"].into_iter().filter_map(|a| primitive.attr(a));
+            let pairs = primitive.children_named("instance_attributes").flat_map(Element::children);
+            let actual: BTreeSet<_> =
+                pairs.filter_map(|pair| pair.attr("name").zip(pair.attr("value"))).collect();
+            parts.eq(agent.split(':')) && actual == expected
+        })
+}
+
+fn is_pacemaker_param(name: &str) -> bool {
+    name.starts_with("CRM_meta_") || name == "crm_feature_set"
+}
+
 /// The variable that tells a resource agent the name of its node.
 pub(super) const NODE_NAME_PARAM: &str = "CRM_meta_on_node";
 
@@ -330,8 +372,9 @@ impl RepairTarget for UnitSupervisor {
 
 impl UnitSupervisor {
     async fn reconcile_units(&self, listing: DependentListing) -> Result<(), BackendError> {
-        let DependentListing { tickets, records, published_uncontained_reasons: mut reports } =
-            listing;
+        let DependentListing {
+            tickets, records, published_uncontained_reasons: mut reports, ..
+        } = listing;
         if tickets.is_empty() {
             return Ok(());
         }
@@ -351,21 +394,31 @@ impl UnitSupervisor {
             update_uncontained_attribute(id, &["--delete"]).await;
         }
         for old in executor.record_store().list().0 {
-            let is_deleted = || self.listing.borrow().records.iter().all(|new| new.id != old.id);
+            let is_obsolete = || {
+                let latest = self.listing.borrow();
+                latest.records.iter().all(|new| new.id != old.id)
+                    && !latest.orphans_awaiting_stop.contains(&old.id)
+            };
+            let is_unit = executor.is_systemd_unit(&old);
             // Pass the tickets, so that a probe that finds the unit stopped also removes it from
             // the guard's registry.
             let probe = ActionContext {
                 is_probe: true,
-                tickets: old.tickets.clone(),
+                tickets: if is_unit { old.tickets.clone() } else { Vec::new() },
                 ..ActionContext::default()
             };
-            if executor.is_systemd_unit(&old)
-                && is_deleted()
-                && let outcome = executor.run(&old.to_spec()?, Action::Monitor, &probe).await
-                && matches!(outcome.status, Status::NotRunning | Status::NotInstalled)
-                && is_deleted()
-            {
-                executor.record_store().remove(&old.id, false);
+            if !is_obsolete() {
+                continue;
+            }
+            let outcome = executor.run(&old.to_spec()?, Action::Monitor, &probe).await;
+            let has_stopped = if is_unit {
+                matches!(outcome.status, Status::NotRunning | Status::NotInstalled)
+            } else {
+                // A script is often deleted because it is broken, and must not block each release.
+                !outcome.timed_out && !outcome.status.is_running()
+            };
+            if has_stopped && is_obsolete() {
+                executor.record_store().remove(&old.id, old.promoted);
             }
         }
         Ok(())
@@ -382,4 +435,25 @@ async fn update_uncontained_attribute(resource: &str, change: &[&str]) {
         Instant::now() + CLUSTER_REQUEST_TIMEOUT,
     )
     .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renamed_script_without_ticket_is_recognised_by_agent_and_parameters() {
+        let xml = "<cib><primitive id='new' class='ocf' provider='p' type='t'>\
+            <instance_attributes id='i'><nvpair id='n' name='port' value='80'/>\
+            </instance_attributes></primitive></cib>";
+        let doc = Document::parse(xml.to_owned()).unwrap();
+        let is_found = |agent: &str, port: &str| {
+            let params = [("port", port), (NODE_NAME_PARAM, "n1")];
+            let params = params.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            has_identical_primitive(&doc, agent, &BTreeMap::from(params))
+        };
+        assert!(is_found("ocf:p:t", "80"));
+        assert!(!is_found("ocf:p:t", "81"));
+        assert!(!is_found("ocf:p:other", "80"));
+    }
 }

@@ -25,6 +25,9 @@ pub(crate) struct LeaseRequest {
     pub(crate) active_tickets: Vec<String>,
     /// Set while the follower has no guard.
     pub(crate) guard_error: Option<String>,
+    /// Tickets whose dependents the follower has found stopped, and Pacemaker cannot start there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) idle_tickets: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +68,7 @@ struct PublishedLease {
 #[derive(Clone, Debug, Default)]
 struct FollowerState {
     last_request_at: HolderTime,
+    idle_tickets: Vec<String>,
     guard_error: Option<String>,
     ticket_deadlines: BTreeMap<String, HolderTime>,
 }
@@ -110,6 +114,7 @@ impl FollowerLeases {
         let follower = followers.entry(request.node).or_default();
         follower.last_request_at = now;
         follower.guard_error = request.guard_error;
+        follower.idle_tickets = request.idle_tickets;
         follower
             .ticket_deadlines
             .retain(|ticket, deadline| request.active_tickets.contains(ticket) && now < *deadline);
@@ -152,6 +157,22 @@ impl FollowerLeases {
             .collect()
     }
 
+    /// Returns true if each of `nodes`, and each other follower that polls or has a lease, has just
+    /// reported the ticket as idle.
+    pub(super) fn are_all_idle(&self, ticket: &str, nodes: &[String], now: HolderTime) -> bool {
+        let table = self.lock_table();
+        nodes.iter().all(|node| table.followers.contains_key(node))
+            && table.followers.iter().all(|(node, follower)| {
+                if now.since(follower.last_request_at) < FOLLOWER_SILENCE_TIMEOUT {
+                    // Followers that do not know their names yet share one entry.
+                    !node.is_empty() && follower.idle_tickets.iter().any(|idle| idle == ticket)
+                } else {
+                    !nodes.contains(node)
+                        && follower.ticket_deadlines.get(ticket).is_none_or(|end| now >= *end)
+                }
+            })
+    }
+
     /// Lists only followers that have sent a request recently.
     pub(crate) fn followers_with_guard(&self, now: HolderTime) -> Vec<String> {
         let recent = self.recent_guard_status(FOLLOWER_SILENCE_TIMEOUT, now).into_iter();
@@ -185,7 +206,7 @@ mod tests {
 
     fn lease_request(active_tickets: &[&str]) -> LeaseRequest {
         let active_tickets = active_tickets.iter().map(|name| (*name).to_owned()).collect();
-        LeaseRequest { node: "n2".to_owned(), active_tickets, guard_error: None }
+        LeaseRequest { node: "n2".to_owned(), active_tickets, ..LeaseRequest::default() }
     }
 
     #[test]
@@ -194,6 +215,7 @@ mod tests {
             node: "n2".into(),
             active_tickets: vec!["web".into()],
             guard_error: Some("no guard".into()),
+            idle_tickets: Vec::new(),
         };
         let remaining_override = Some(Duration::from_secs(3));
         let tickets = vec![LeasedTicket { id: 1, name: "web".into(), term: 2, remaining_override }];
@@ -242,6 +264,19 @@ mod tests {
             "its guard has ended it"
         );
         assert!(nodes.recent_guard_status(Duration::from_secs(1), at_ms(1_900)).is_empty());
+    }
+
+    #[test]
+    fn unknown_or_silent_follower_is_not_idle() {
+        let leases = FollowerLeases::default();
+        let is_idle = |ms| leases.are_all_idle("web", &["n2".to_owned()], at_ms(ms));
+        assert!(!is_idle(0));
+        leases.handle_request(lease_request(&[]), at_ms(0));
+        assert!(!is_idle(0));
+        let idle_tickets = vec!["web".to_owned()];
+        leases.handle_request(LeaseRequest { idle_tickets, ..lease_request(&[]) }, at_ms(0));
+        assert!(is_idle(500));
+        assert!(!is_idle(5_000));
     }
 
     #[test]

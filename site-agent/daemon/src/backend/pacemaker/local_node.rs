@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::cib::allow_attribute_name;
 use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};
 use super::{
-    BackendError, local_stop_operations, read_cluster_and_record_dependents, run_pacemaker_command,
+    BackendError, LocalStopListing, SiteObservation, local_stop_operations,
+    read_cluster_and_record_dependents, run_pacemaker_command,
 };
 use crate::backend::limits::{CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT};
 use crate::processes;
@@ -120,15 +121,27 @@ pub(super) async fn stop_dependents(
     let mut withdrawn = timeout_at(after_fraction(8), &mut withdrawal).await.ok();
     let (mut is_listed, mut is_idle) = (!records.is_empty(), false);
     let may_wait = || lease_stop_at >= give_up_at && is_pacemaker_running();
+    let mut forgotten = Vec::new();
     while withdrawn.is_some() && Instant::now() < pacemaker_deadline {
-        let (stops, orphans) = match local_stop_operations(ticket, pacemaker_deadline).await {
-            Ok(listing) => listing,
-            Err(error) if may_wait() => return Err(error),
-            Err(_) => break,
-        };
+        let LocalStopListing { stops, orphans, configured_ids } =
+            match local_stop_operations(ticket, pacemaker_deadline).await {
+                Ok(listing) => listing,
+                Err(error) if may_wait() => return Err(error),
+                Err(_) => break,
+            };
         (is_listed, is_idle) = (true, !stops.iter().any(|operation| operation.active));
         // Keep the records of resources that were deleted from the CIB and may still run.
         let listed = to_resource_records(&BTreeMap::from([(ticket.to_owned(), stops)]));
+        // A cleanup also makes Pacemaker forget a deleted script, so that proves no stop. With an
+        // inactive record, the script is probed below, and stopped only if it still runs.
+        for old in records.iter().filter(|old| old.active && !is_unit(old)) {
+            let is_known = orphans.contains(&old.id)
+                || listed.iter().any(|new| new.id == old.id)
+                || configured_ids.contains(old.id.split(':').next().unwrap_or_default());
+            if !is_known {
+                forgotten.push(ResourceRecord { active: false, ..old.clone() });
+            }
+        }
         records.retain(|old| {
             (is_unit(old) || orphans.contains(&old.id)) && listed.iter().all(|new| new.id != old.id)
         });
@@ -158,6 +171,7 @@ pub(super) async fn stop_dependents(
     {
         tracing::warn!("cannot record the stop of {ticket}; Pacemaker will count a failure: {e}");
     }
+    records.extend(forgotten);
     let late_withdrawal = async {
         if withdrawn.is_none() {
             tokio::select! {
@@ -194,6 +208,39 @@ pub(super) async fn stop_dependents(
         Err(error) if is_idle || is_pacemaker_running() => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Returns the tickets whose dependents neither run nor can start on this node. Without an
+/// `observation` it probes them, because Pacemaker leaves them running if it ends in maintenance.
+pub(super) async fn find_idle_tickets(
+    dependents: &DependentResourceTracker,
+    tickets: &[String],
+    observation: Option<&SiteObservation>,
+) -> Vec<String> {
+    let mut idle = Vec::new();
+    let Ok(executor) = dependents.executor() else { return idle };
+    for ticket in tickets {
+        let may_start = observation.map_or_else(is_pacemaker_running, |observation| {
+            observation.tickets.get(ticket).is_none_or(|state| state.may_run_locally)
+        });
+        if may_start {
+            continue;
+        }
+        let (records, unreadable) = dependents.records_for_ticket(ticket);
+        let mut is_idle = unreadable.is_empty();
+        for record in &records {
+            is_idle = is_idle
+                && if observation.is_some() {
+                    !record.active
+                } else {
+                    executor.probe_finds_stopped(record).await
+                };
+        }
+        if is_idle {
+            idle.push(ticket.clone());
+        }
+    }
+    idle
 }
 
 /// Checks for Pacemaker's controller on this node. Returns true if in doubt.

@@ -62,6 +62,9 @@ pub(super) struct PacemakerBackend {
     follower_leases: Option<FollowerLeases>,
     /// This node's name in the last observation.
     node_name: Mutex<Option<String>>,
+    /// The other online nodes in the last observation. `None` before the first one.
+    other_nodes: Mutex<Option<Vec<String>>>,
+    idle_tickets: Mutex<Vec<String>>,
 }
 
 #[async_trait]
@@ -101,7 +104,8 @@ impl SiteBackend for PacemakerBackend {
         // The error is ignored if Pacemaker is down, because the stop that follows then runs the
         // resource agents directly.
         if self.is_active_agent()
-            && let Err(error) = put_ticket_on_standby(lease, deadline).await
+            && let Err(error) =
+                put_ticket_on_standby(&self.dependent_tracker, lease, deadline).await
             && local_node::is_pacemaker_running()
         {
             return Err(error);
@@ -154,7 +158,8 @@ impl SiteBackend for PacemakerBackend {
             .await
         } else if local_node::are_dependents_allowed(name, deadline).await? {
             Ok(ResourceActivity::Allowed)
-        } else if local_stop_operations(name, deadline).await?.0.iter().any(|stop| stop.active) {
+        } else if local_stop_operations(name, deadline).await?.stops.iter().any(|stop| stop.active)
+        {
             Ok(ResourceActivity::Lingering)
         } else {
             Ok(ResourceActivity::Stopped)
@@ -180,7 +185,21 @@ impl SiteBackend for PacemakerBackend {
             self.is_active_agent(),
             previous,
         )
-        .await?;
+        .await;
+        // Before the first observation, the records may be incomplete.
+        if self.follower_node_name().is_some() {
+            let idle = local_node::find_idle_tickets(
+                &self.dependent_tracker,
+                tickets,
+                observation.as_ref().ok(),
+            )
+            .await;
+            *self.idle_tickets.lock().unwrap_or_else(PoisonError::into_inner) = idle;
+        }
+        let observation = observation?;
+        let mut others = observation.online_nodes.clone();
+        others.retain(|node| Some(node) != observation.local_node.as_ref());
+        *self.other_nodes.lock().unwrap_or_else(PoisonError::into_inner) = Some(others);
         self.node_name
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -244,6 +263,16 @@ impl SiteBackend for PacemakerBackend {
         self.follower_leases.as_ref()
     }
 
+    fn locally_idle_tickets(&self) -> Vec<String> {
+        self.idle_tickets.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn is_down_on_all_nodes(&self, ticket: &str) -> bool {
+        self.dependent_tracker.are_starts_permitted(ticket)
+            && self.locally_idle_tickets().iter().any(|idle| idle == ticket)
+            && self.are_other_nodes_idle(ticket)
+    }
+
     fn follower_node_name(&self) -> Option<String> {
         self.node_name.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -255,11 +284,22 @@ impl PacemakerBackend {
             dependent_tracker: Arc::new(DependentResourceTracker::new(config)),
             follower_leases: (!is_follower).then(FollowerLeases::default),
             node_name: Mutex::default(),
+            other_nodes: Mutex::default(),
+            idle_tickets: Mutex::default(),
         }
     }
 
     fn is_active_agent(&self) -> bool {
         self.follower_leases.is_some()
+    }
+
+    /// Returns false at a follower, and if this agent has never seen which nodes there are.
+    fn are_other_nodes_idle(&self, ticket: &str) -> bool {
+        let nodes = self.other_nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.follower_leases
+            .as_ref()
+            .zip(nodes)
+            .is_some_and(|(followers, nodes)| followers.are_all_idle(ticket, &nodes, clock::now()))
     }
 
     /// Lets Pacemaker stop the ticket's resources on this node. If Pacemaker is too slow for the
@@ -335,10 +375,27 @@ impl PacemakerBackend {
     ) -> Result<(), BackendError> {
         let name = lease.ticket.as_str();
         let (revoked, stopped) = tokio::join!(
-            revoke_ticket(lease, deadline),
+            revoke_ticket(&self.dependent_tracker, lease, deadline),
             self.stop_local_dependents(lease, deadline)
         );
-        revoked.and(stopped)?;
+        if let Err(error) = revoked {
+            let has_observed = self.follower_node_name().is_some();
+            if stopped.is_err() || !has_observed || local_node::is_pacemaker_running() {
+                return Err(error);
+            }
+            // Without Pacemaker, the nodes' own reports prove the stop. A grant that remains in
+            // the CIB starts nothing, because no node has the ticket's attribute.
+            // A follower that still has a lease could start again if its Pacemaker returns.
+            while !followers.nodes_allowing_ticket(name, clock::now()).is_empty()
+                || !self.are_other_nodes_idle(name)
+            {
+                if Instant::now() + CLUSTER_POLL_INTERVAL > deadline {
+                    return Err(error);
+                }
+                sleep(CLUSTER_POLL_INTERVAL).await;
+            }
+        }
+        stopped?;
         loop {
             let allowing_nodes = followers.nodes_allowing_ticket(name, clock::now());
             if allowing_nodes.is_empty() {
@@ -371,7 +428,11 @@ async fn has_newer_term_in_cib(lease: &HeldLease, deadline: Instant) -> bool {
 }
 
 /// Puts a granted ticket on standby, and waits until Pacemaker has stopped its resources.
-async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
+async fn put_ticket_on_standby(
+    dependents: &DependentResourceTracker,
+    lease: &HeldLease,
+    deadline: Instant,
+) -> Result<(), BackendError> {
     let name = lease.ticket.as_str();
     if has_newer_term_in_cib(lease, deadline).await {
         return Ok(());
@@ -384,7 +445,7 @@ async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(
         };
     }
     while let Err(error) =
-        wait_until_stopped_everywhere(name, Instant::now() + CLUSTER_IDLE_TIMEOUT).await
+        wait_until_stopped_everywhere(dependents, name, Instant::now() + CLUSTER_IDLE_TIMEOUT).await
     {
         // A failed stop may have blocked a resource, and then waiting does not help.
         if Instant::now() >= deadline
@@ -400,7 +461,11 @@ async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(
 /// Puts the ticket on standby, so that its resources can stop cleanly in the first half of the
 /// remaining time. Then revokes it, which applies the `loss-policy` of each constraint to any
 /// resource that still runs.
-async fn revoke_ticket(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
+async fn revoke_ticket(
+    dependents: &DependentResourceTracker,
+    lease: &HeldLease,
+    deadline: Instant,
+) -> Result<(), BackendError> {
     let name = lease.ticket.as_str();
     if has_newer_term_in_cib(lease, deadline).await {
         return Ok(());
@@ -408,11 +473,13 @@ async fn revoke_ticket(lease: &HeldLease, deadline: Instant) -> Result<(), Backe
     let graceful_deadline = Instant::now() + (deadline - Instant::now()) / 2;
     // A failure is tolerated, because a ticket that was never granted cannot be put on standby.
     let standby = run_crm_ticket(name, &CRM_TICKET_STANDBY_ARGS, deadline).await;
-    if standby.is_ok() && wait_until_stopped_everywhere(name, graceful_deadline).await.is_ok() {
+    if standby.is_ok()
+        && wait_until_stopped_everywhere(dependents, name, graceful_deadline).await.is_ok()
+    {
         return run_crm_ticket(name, &CRM_TICKET_REVOKE_ARGS, deadline).await;
     }
     run_crm_ticket(name, &CRM_TICKET_REVOKE_ARGS, deadline).await?;
-    wait_until_stopped_everywhere(name, deadline).await
+    wait_until_stopped_everywhere(dependents, name, deadline).await
 }
 
 async fn run_crm_ticket(name: &str, args: &[&str], deadline: Instant) -> Result<(), BackendError> {
@@ -420,11 +487,17 @@ async fn run_crm_ticket(name: &str, args: &[&str], deadline: Instant) -> Result<
     Ok(())
 }
 
-async fn wait_until_stopped_everywhere(name: &str, deadline: Instant) -> Result<(), BackendError> {
+async fn wait_until_stopped_everywhere(
+    dependents: &DependentResourceTracker,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), BackendError> {
     loop {
+        let recorded_ids: BTreeSet<String> =
+            dependents.records_for_ticket(name).0.into_iter().map(|record| record.id).collect();
         let name = name.to_owned();
         let remaining = with_cib(deadline, move |doc| {
-            cib::describe_unstopped_resources(doc, &name, current_moment()?)
+            cib::describe_unstopped_resources(doc, &name, &recorded_ids, current_moment()?)
         })
         .await?;
         if remaining.is_empty() {
@@ -446,18 +519,27 @@ async fn query_service_state(name: &str, deadline: Instant) -> Result<ServiceSta
     Ok(found.into_values().next().unwrap_or_default().0)
 }
 
-/// Lists all dependents of the ticket on this node, including inactive ones. Also returns the ids
-/// of all deleted resources that are active on this node.
+/// Lists all dependents of the ticket on this node, including inactive ones.
 async fn local_stop_operations(
     name: &str,
     deadline: Instant,
-) -> Result<(Vec<StopOperation>, BTreeSet<String>), BackendError> {
+) -> Result<LocalStopListing, BackendError> {
     let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
     with_cib(deadline, move |doc| {
+        let primitives = doc.root().descendants().filter(|e| e.name() == "primitive");
+        let configured_ids = primitives.filter_map(|e| e.id().map(str::to_owned)).collect();
         let plan = schedule(doc, current_moment()?).map_err(BackendError::invalid_cib)?;
-        Ok((plan.stop_operations(&name, &node), plan.active_orphans_on(&node)))
+        let (stops, orphans) = (plan.stop_operations(&name, &node), plan.active_orphans_on(&node));
+        Ok(LocalStopListing { stops, orphans, configured_ids })
     })
     .await
+}
+
+struct LocalStopListing {
+    stops: Vec<StopOperation>,
+    /// The ids of the deleted resources that Pacemaker knows to be active on this node.
+    orphans: BTreeSet<String>,
+    configured_ids: BTreeSet<String>,
 }
 
 /// Adds the constraints that keep these tickets' dependents on guarded nodes. Returns true if
@@ -553,12 +635,14 @@ async fn read_cluster_and_record_dependents(
     with_cib(deadline, move |doc| {
         let online = online_nodes(doc);
         let operation_results = read_operation_results(doc);
-        let cluster_findings = findings::collect_findings(doc, ClusterManager::Pacemaker, &tickets);
+        let mut cluster_findings =
+            findings::collect_findings(doc, ClusterManager::Pacemaker, &tickets);
         let (states, stops) =
             cib::ticket_states_and_stops(doc, &tickets, &node, current_moment()?)?
                 .into_iter()
                 .map(|(ticket, (state, stops))| ((ticket.clone(), state), (ticket, stops)))
                 .unzip();
+        cluster_findings.extend(cib::takeover_findings(doc, &states));
         dependents.update_from_cib(doc, &node, &stops, requested_at)?;
         Ok(SiteObservation {
             tickets: states,

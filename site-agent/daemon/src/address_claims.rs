@@ -22,6 +22,20 @@ pub(crate) struct ClaimOverrides {
     pub(crate) reserved: BTreeMap<String, BTreeSet<IpAddr>>,
     /// These tickets were refused. They claim nothing, so that the rival's agent can restart.
     pub(crate) withdrawn: BTreeSet<String>,
+    /// The ledger does not show these withdrawals yet. They cannot be cancelled, because their
+    /// reports may be on their way.
+    pub(crate) pending_withdrawals: BTreeSet<String>,
+}
+
+impl ClaimOverrides {
+    pub(crate) fn withdraw(&mut self, name: &str) {
+        self.withdrawn.insert(name.to_owned());
+        self.pending_withdrawals.insert(name.to_owned());
+    }
+
+    pub(crate) fn is_withdrawn(&self, name: &str) -> bool {
+        self.withdrawn.contains(name) || self.pending_withdrawals.contains(name)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +74,18 @@ fn reported_addresses(ticket: &Ticket, site: &MemberName) -> impl Iterator<Item 
     endpoints.filter_map(Endpoint::service_address)
 }
 
+/// Returns the tickets of `pending` for which the ledger lists no address of `site`.
+pub(crate) fn find_recorded_withdrawals(
+    registry: &Registry,
+    site: &MemberName,
+    mut pending: BTreeSet<String>,
+) -> BTreeSet<String> {
+    for ticket in registry.tickets().filter(|t| reported_addresses(t, site).next().is_some()) {
+        pending.remove(ticket.name.as_str());
+    }
+    pending
+}
+
 /// Returns the claims of other sites, each with the name of the local ticket that it blocks.
 pub(crate) fn find_rival_claims(
     registry: &Registry,
@@ -95,9 +121,11 @@ impl ClaimSnapshot {
         registry: &Registry,
         local_site: &MemberName,
         owners: &AddressOwners,
+        pending_withdrawals: &BTreeSet<String>,
     ) -> Self {
         let mut recorded = BTreeSet::new();
-        for ticket in registry.tickets() {
+        for ticket in registry.tickets().filter(|t| !pending_withdrawals.contains(t.name.as_str()))
+        {
             let is_owned = |ip: &IpAddr| {
                 owners.get(ip).is_some_and(|owner| owner.as_str() == ticket.name.as_str())
             };

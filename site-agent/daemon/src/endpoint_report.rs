@@ -94,7 +94,7 @@ fn build_report(
     overrides: &ClaimOverrides,
     is_clustered: bool,
 ) -> EndpointReport {
-    let is_withdrawn = overrides.withdrawn.contains(&ticket.name);
+    let is_withdrawn = overrides.is_withdrawn(&ticket.name);
     let mut endpoints =
         if is_withdrawn { Vec::new() } else { address_endpoints(ticket, overrides) };
     let max_len = endpoints.len() + MAX_REPORTED_NAMES;

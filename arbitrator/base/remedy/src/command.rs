@@ -191,6 +191,7 @@ commands! {
     TicketsMove(ticket: TicketArg, site: MemberArg) = "tickets move {ticket} --to {site}",
     TicketsMoveForce(ticket: TicketArg, site: MemberArg) =
         "tickets move {ticket} --to {site} --force",
+    TicketsRemove(ticket: TicketArg) = "tickets remove {ticket}",
     TicketsReseed(ticket: TicketArg) = "tickets reseed {ticket}",
     TicketsResume(ticket: TicketArg) = "tickets resume {ticket}",
     TicketsRevokeExpire(ticket: TicketArg) = "tickets revoke --expire {ticket}",

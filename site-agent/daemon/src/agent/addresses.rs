@@ -9,7 +9,9 @@ use tierce_ticket::ids::{Term, TicketId};
 use tokio::time::{Instant, sleep};
 
 use super::Agent;
-use crate::address_claims::{AddressOwners, ClaimError, ClaimSnapshot, address_owners};
+use crate::address_claims::{
+    AddressOwners, ClaimError, ClaimSnapshot, address_owners, find_recorded_withdrawals,
+};
 use crate::backend::ReloadError;
 use crate::limits::{RELOAD_CLAIM_TIMEOUT, START_CLAIM_TIMEOUT, TICKET_CHANGE_BATCH_DELAY};
 use crate::runner::{LocalTicketStatus, RunPhase};
@@ -20,8 +22,10 @@ pub(super) fn tickets_with_addresses(config: &Config) -> BTreeSet<String> {
 }
 
 async fn read_claims(shared: &AgentContext, owners: AddressOwners) -> Option<ClaimSnapshot> {
+    // A withdrawal leaves this set after it has reached the ledger, so the ledger is read last.
+    let pending = shared.state().claim_overrides.pending_withdrawals.clone();
     let snapshot = shared.member.inspect(move |member, _| {
-        Some(ClaimSnapshot::capture(member.registry()?, &member.settings().name, &owners))
+        Some(ClaimSnapshot::capture(member.registry()?, &member.settings().name, &owners, &pending))
     });
     snapshot.await.flatten()
 }
@@ -32,6 +36,19 @@ async fn confirm_claims(shared: &AgentContext, owners: AddressOwners) -> Result<
         return Ok(());
     }
     read_claims(shared, owners).await.ok_or(ClaimError::Unrecorded)?.check_all()
+}
+
+/// Only the health publisher may call this, between its writes.
+pub(super) async fn confirm_withdrawals(shared: &AgentContext) {
+    let pending = shared.state().claim_overrides.pending_withdrawals.clone();
+    if pending.is_empty() {
+        return;
+    }
+    let recorded = shared.member.inspect(move |member, _| {
+        Some(find_recorded_withdrawals(member.registry()?, &member.settings().name, pending))
+    });
+    let recorded = recorded.await.flatten().unwrap_or_default();
+    shared.state().claim_overrides.pending_withdrawals.retain(|name| !recorded.contains(name));
 }
 
 impl Agent {
@@ -69,7 +86,7 @@ impl Agent {
         }
         let may_be_open = status.as_ref().is_some_and(LocalTicketStatus::is_active);
         if matches!(error, ClaimError::Contested(_)) && !may_be_open {
-            self.shared.state().claim_overrides.withdrawn.insert(name.to_owned());
+            self.shared.state().claim_overrides.withdraw(name);
         }
         self.handle_start_failure(ticket, term, &error.to_string());
         self.shared.health_changed.notify_one();

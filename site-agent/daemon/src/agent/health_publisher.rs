@@ -67,6 +67,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         let Some((facts, applied)) = read.await else { return };
         let Some(applied) = applied.filter(|_| facts.is_quorate()) else { continue };
         publish_lapses(&shared).await;
+        super::addresses::confirm_withdrawals(&shared).await;
         let observed_at = Instant::now();
         let context = AgentSnapshot::capture_with_member_state(&shared, facts).await;
         mark_services_reachable(&shared, &context, observed_at);

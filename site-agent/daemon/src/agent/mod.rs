@@ -10,6 +10,7 @@
 //! - `signals`: requests to stop, reload or restart.
 //! - `runner_bridge`: holder → runner → member.
 //! - `addresses`: claims service addresses before a start or a reload opens them.
+//! - `crash_recovery`: keeps the tickets' previous settings after a crash.
 //! - `ledger_events`: reacts to applied ledger entries.
 //! - `config_sync`: reloads the configuration and writes its tickets to the ledger.
 //! - `standby`, `uplink`, `report_listener` and `follower`: a multi-node site.
@@ -33,6 +34,7 @@ mod certificate;
 mod config_loader;
 mod config_sync;
 mod copies;
+mod crash_recovery;
 mod decision_log;
 mod disk_stall;
 mod event_queue;
@@ -67,6 +69,7 @@ use std::time::Duration;
 
 use tierce_config::Config;
 use tierce_member::MemberEvent;
+use tierce_remedy::Tierce;
 use tierce_ticket::holder::HolderCommand;
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketId};
 use tierce_ticket::member::Input;
@@ -251,17 +254,33 @@ async fn run_in_role(
         AgentRole::Permanent if startup::wait_for_disk_space(&config, signals).await => None,
         AgentRole::Permanent => return Ok(ExitAction::Exit(ExitCode::SUCCESS)),
     };
+    let crash_marker = crash_recovery::CrashMarker::new(&config.runtime_dir());
+    let needs_reload = crash_recovery::restore_previous_tickets(&config, &config.runtime_dir())
+        .inspect(|restored| active_config.set(restored.clone()))
+        .is_some();
     drop(config);
     signals.site_stop.mark_agent_active();
     let mut agent =
         startup::start_agent(backend, active_config, path, stop_command, activation).await?;
+    crash_marker.set();
+    if needs_reload {
+        agent.shared.raise_alarm(format!(
+            "the agent has crashed, and keeps the previous settings of its tickets because \
+             agent.toml adds an address; to apply the file: {}",
+            Tierce::ConfigReload
+        ));
+    }
     startup::notify_systemd(&[sd_notify::NotifyState::Ready]);
     let shutdown = agent.run_event_loop(signals).await;
     // After this message, systemd would wait for the exit of a process that only restarts itself.
     if !matches!(shutdown, ShutdownKind::Restart(_) | ShutdownKind::Deactivated(_)) {
         startup::notify_systemd_of_stop();
     }
-    Ok(agent.shut_down(shutdown).await)
+    let exit_action = agent.shut_down(shutdown).await;
+    if !matches!(exit_action, ExitAction::Exit(code) if code != ExitCode::SUCCESS) {
+        crash_marker.clear();
+    }
+    Ok(exit_action)
 }
 
 /// Never completes if `role` is `None`.

@@ -224,7 +224,17 @@ impl AgentSnapshot {
         };
         let since = crate::format::format_utc(ticket.changed_at_ms / 1_000 * 1_000);
         let text = format!("no site has run {name} since {since}: {}", summary.reason);
-        Some(ticket_finding(ticket, Critical, cause, text, summary.remedy))
+        // A ticket stays in the ledger after it has been removed from the files.
+        let remedy = if cause == Cause::NotGranted && self.ticket_config(name.as_str()).is_none() {
+            remedy!(
+                "{}; agent.toml lacks it, so if it is no longer needed: {}",
+                summary.remedy,
+                Tierce::TicketsRemove(&name)
+            )
+        } else {
+            summary.remedy
+        };
+        Some(ticket_finding(ticket, Critical, cause, text, remedy))
     }
 
     /// Returns the site that has lost the ticket but may still run its service, under loss policy

@@ -201,6 +201,18 @@ fn free_ticket_suggests_grant_command() {
 }
 
 #[test]
+fn free_ticket_that_the_file_lacks_suggests_its_removal() {
+    let mut fixture = ViewFixture::new();
+    let policy = fixture.snapshot.config.ticket_policies().remove(0).1;
+    fixture.apply_ledger_batch(vec![Op::SetTicket { name: "mail".parse().unwrap(), policy }]);
+    for (name, is_obsolete) in [("web", false), ("mail", true)] {
+        let ticket = fixture.snapshot.member_state.ticket(name).unwrap();
+        let next = fixture.snapshot.free_ticket_finding(ticket).unwrap().remedy.to_string();
+        assert_eq!(next.contains("tickets remove"), is_obsolete, "{next}");
+    }
+}
+
+#[test]
 fn held_ticket_shows_holder_term_lease_and_proof() {
     let mut fixture = ViewFixture::new();
     let term = fixture.grant_web_ticket(fixture.paris_session);

@@ -1,5 +1,6 @@
 //! Rome gives an address to `web`, and paris gives it to `mail`.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use tierce_config::Config;
@@ -10,7 +11,7 @@ use tierce_ticket::registry::Registry;
 use tierce_ticket::report::TicketUpdate;
 
 use super::{ViewFixture, member_name};
-use crate::address_claims::{ClaimError, ClaimOverrides, ClaimSnapshot};
+use crate::address_claims::{ClaimError, ClaimOverrides, ClaimSnapshot, find_recorded_withdrawals};
 use crate::endpoint_report::{EndpointReports, find_missing_endpoints};
 
 const SHARED_HOST: u8 = 240;
@@ -58,7 +59,8 @@ impl ViewFixture {
 
     fn check_shared_address(&self, site: &str, name: &str) -> Result<(), ClaimError> {
         let owners = [(address(SHARED_HOST), name.to_owned())].into();
-        ClaimSnapshot::capture(self.registry(), &member_name(site), &owners).check_all()
+        ClaimSnapshot::capture(self.registry(), &member_name(site), &owners, &BTreeSet::new())
+            .check_all()
     }
 }
 
@@ -73,6 +75,23 @@ fn second_claim_is_refused_and_its_withdrawal_lets_the_first_site_restart() {
     overrides.withdrawn.insert("mail".to_owned());
     fixture.report_addresses("paris", "mail", &[SHARED_HOST], &overrides);
     assert_eq!(fixture.check_shared_address("rome", "web"), Ok(()));
+}
+
+#[test]
+fn claim_does_not_count_while_its_withdrawal_is_on_its_way() {
+    let mut fixture = ViewFixture::with_shared_address(RegrantCondition::Lapse);
+    let mut overrides = ClaimOverrides::default();
+    fixture.report_addresses("paris", "mail", &[SHARED_HOST], &overrides);
+    overrides.withdraw("mail");
+    fixture.expire_session(fixture.rome_session);
+    overrides.withdrawn.clear();
+    let (site, pending) = (member_name("paris"), &overrides.pending_withdrawals);
+    let owners = [(address(SHARED_HOST), "mail".to_owned())].into();
+    let claims = ClaimSnapshot::capture(fixture.registry(), &site, &owners, pending);
+    assert_eq!(claims.check_all(), Err(ClaimError::Unrecorded));
+    assert!(find_recorded_withdrawals(fixture.registry(), &site, pending.clone()).is_empty());
+    fixture.report_addresses("paris", "mail", &[SHARED_HOST], &overrides);
+    assert_eq!(find_recorded_withdrawals(fixture.registry(), &site, pending.clone()), *pending);
 }
 
 #[test]
@@ -106,7 +125,12 @@ fn snapshot_judges_each_ticket_separately_and_excludes_later_grants() {
     let mut fixture = ViewFixture::with_shared_address(RegrantCondition::Lapse);
     fixture.report_addresses("paris", "mail", &[250], &ClaimOverrides::default());
     let owners = [(address(250), "mail".to_owned()), (address(1), "web".to_owned())].into();
-    let claims = ClaimSnapshot::capture(fixture.registry(), &member_name("paris"), &owners);
+    let claims = ClaimSnapshot::capture(
+        fixture.registry(),
+        &member_name("paris"),
+        &owners,
+        &BTreeSet::new(),
+    );
     assert_eq!(claims.check_ticket("mail"), Ok(()));
     assert_eq!(claims.check_ticket("web"), Err(ClaimError::Unrecorded));
     let mail = fixture.snapshot.member_state.ticket("mail").unwrap();

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use hickory_proto::op::ResponseCode;
-use tierce_remedy::{Diagnose, Diagnosis, Remedy, remedy};
+use tierce_remedy::{Diagnose, Diagnosis, Remedy, Tierce, remedy};
 
 use crate::fence::{DnsTerm, SiteName};
 
@@ -32,8 +32,8 @@ impl std::fmt::Display for DnsEndpoint {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum DnsError {
-    /// The fence record has a newer term. Either this site is no longer the holder, or an earlier
-    /// cluster has left the record.
+    /// The fence record has a newer term. Either this site is no longer the holder, or another
+    /// ticket or cluster has left the record.
     Superseded {
         /// The DNS name of the fence record.
         record: String,
@@ -161,6 +161,27 @@ impl DnsError {
     /// Returns true if the fence record belongs to another holder with the same or a newer term.
     pub fn is_superseded(&self) -> bool {
         matches!(self, Self::Superseded { .. } | Self::TermConflict { .. })
+    }
+
+    /// Like `diagnose`, for a caller who knows that the refused term is the current one of
+    /// `ticket`. The fence record then cannot stem from a successor.
+    pub fn diagnose_for_holder(&self, ticket: &str) -> Diagnosis {
+        match self {
+            Self::Superseded { record, term, site } | Self::TermConflict { record, term, site } => {
+                let cause = format!(
+                    "{site} wrote the name for another ticket or cluster, with term {term}"
+                );
+                let remedy = remedy!(
+                    "once only {ticket} has the name, delete the TXT at {record} (no downtime), \
+                     or get a newer term: {}",
+                    Tierce::TicketsMove(&ticket, &"SITE")
+                );
+                Diagnosis::new(cause)
+                    .with_effect("the name keeps its old addresses")
+                    .with_remedy(remedy)
+            }
+            _ => self.diagnose(),
+        }
     }
 }
 
@@ -343,7 +364,7 @@ impl TsigFault {
 }
 
 fn stale_fence_remedy(record: &str) -> Remedy {
-    remedy!("if that term is from an earlier cluster, delete the TXT at {record}")
+    remedy!("if that term is from another ticket or cluster, delete the TXT at {record}")
 }
 
 fn rcode_remedy(code: ResponseCode) -> &'static str {

@@ -72,6 +72,8 @@ impl RouteReconciler {
                 RoutingProtocol::Ospf => OSPF_SETTLE_TIME,
             },
             checks_presence: !matches!(config.daemon, DaemonSettings::ExaBgp(_)),
+            checks_absence: matches!(config.daemon, DaemonSettings::Frr(_))
+                && config.protocol == RoutingProtocol::Bgp,
             prefix_count: 0,
             status_tx,
             repair_tx,
@@ -124,9 +126,10 @@ struct PrefixState {
     sent_at: Instant,
     /// The time of the next update if one is needed, and otherwise of the next check.
     due_at: Instant,
-    /// Set while the daemon had the route at the last check.
+    /// Set while the last check found the route present or absent as intended.
     presence_check_at: Option<Instant>,
     has_failed: bool,
+    was_originated: bool,
     drift_tracker: DriftTracker,
 }
 
@@ -140,6 +143,7 @@ impl PrefixState {
             due_at: now,
             presence_check_at: None,
             has_failed: false,
+            was_originated: false,
             drift_tracker: DriftTracker::default(),
         }
     }
@@ -155,6 +159,8 @@ struct ReconcilerTask {
     settle_time: Duration,
     /// False for ExaBGP, whose queries are slow.
     checks_presence: bool,
+    /// True for FRR's bgpd, which may load a withdrawn route from a saved configuration.
+    checks_absence: bool,
     prefix_count: u32,
     status_tx: watch::Sender<BTreeMap<IpNet, RouteStatus>>,
     repair_tx: mpsc::Sender<(IpNet, RouteDrift)>,
@@ -206,14 +212,14 @@ impl ReconcilerTask {
         self.checks_presence.then(|| Instant::now() + interval)
     }
 
-    /// Brings the check of the exports forward unless the daemon still has the route.
+    /// Brings the check of the exports forward if the route has vanished or returned.
     async fn check_presence(&mut self, prefix: IpNet, state: &mut PrefixState) {
         let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
-        let is_present = match self.connection.get_or_connect(deadline).await {
-            Ok(router) => router.originates(prefix, deadline).await == Ok(true),
+        let is_unchanged = match self.connection.get_or_connect(deadline).await {
+            Ok(router) => router.originates(prefix, deadline).await == Ok(state.was_originated),
             Err(_) => false,
         };
-        if is_present {
+        if is_unchanged {
             state.presence_check_at = self.next_presence_check();
         } else {
             state.due_at = Instant::now();
@@ -298,6 +304,15 @@ impl ReconcilerTask {
             text: drift.describe(self.daemon_name, prefix),
         }));
         self.publish_status(prefix, status);
+        let was_originated = std::mem::replace(&mut state.was_originated, is_originated);
+        if self.checks_absence && state.target == DesiredRoute::Route(None) {
+            if !is_originated {
+                state.presence_check_at = self.next_presence_check();
+            } else if !was_originated {
+                // Waiting for an export would let the route attract clients.
+                (state.is_sent, state.due_at) = (false, Instant::now());
+            }
+        }
         if is_originated && matches!(state.target, DesiredRoute::Route(Some(_))) {
             state.presence_check_at = self.next_presence_check();
         }

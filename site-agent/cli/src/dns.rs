@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use tierce_api::control::{StatusView, TicketState};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
     CheckResult, DnsEndpoint, DnsError, DnsTerm, ServedRecords, Settings, Severity,
@@ -97,23 +98,59 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
     let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_DNS_TIMEOUT);
     if matches!(command, DnsCommand::Test(_)) {
         let names: Vec<_> = names.into_iter().flat_map(TicketDnsName::split_by_primary).collect();
-        let applied = config.and_then(|config| query_applied_index(ctx, &config));
+        let status = config.and_then(|config| query_quorate_status(ctx, &config));
+        let applied = status.as_ref().map(|status| status.applied_index);
         let is_foreign = |term: DnsTerm| applied.is_some_and(|at| Term(term.0).index().0 > at);
-        return run_preflight_checks(ctx, &names, |settings| {
+        return run_preflight_checks(ctx, &names, |name| {
             let deadline = Instant::now() + timeout;
-            runtime.block_on(preflight_with_term_check(settings, &is_foreign, deadline))
+            let mut results =
+                runtime.block_on(preflight_with_term_check(&name.settings, &is_foreign, deadline));
+            if let Some(status) = &status
+                && let Some(owner) = results.iter_mut().find(|r| r.check_name == "owner")
+                && owner.severity == Severity::Ok
+                && let Some(failure) = runtime.block_on(find_blocking_fence(name, status, timeout))
+            {
+                *owner = failure;
+            }
+            results
         });
     }
     let responses = names.iter().map(|n| runtime.block_on(query_authoritative_servers(n, timeout)));
     print_records(ctx, &names, &responses.collect::<Vec<_>>())
 }
 
-/// Returns the ledger's index, which no grant of this cluster exceeds. `None` unless the agent of
-/// `config` runs and has a majority.
-fn query_applied_index(ctx: &CliContext, config: &Config) -> Option<u64> {
+/// Returns a failed check if the fence record refuses the ticket's current holder.
+async fn find_blocking_fence(
+    name: &TicketDnsName,
+    status: &StatusView,
+    timeout: Duration,
+) -> Option<CheckResult> {
+    let ticket = status.tickets.iter().find(|ticket| ticket.name == name.ticket)?;
+    if !matches!(ticket.state, TicketState::Held | TicketState::Hold | TicketState::Blocked) {
+        return None;
+    }
+    let (holder, term) = (ticket.site.as_deref()?, DnsTerm(ticket.term?));
+    let fence = query_primary(&name.settings, Instant::now() + timeout).await.ok()?.fence?;
+    if fence.term < term || fence.term == term && fence.site.as_str() == holder {
+        return None;
+    }
+    let record = tierce_dns::fence_record_name(&name.settings.name).ok()?.to_string();
+    let error = DnsError::Superseded { record, term: fence.term, site: fence.site };
+    let diagnosis = error.diagnose_for_holder(&name.ticket);
+    Some(CheckResult {
+        check_name: "owner",
+        severity: Severity::Error,
+        message: diagnosis.cause,
+        effect: diagnosis.effect.unwrap_or_default(),
+        remedy: diagnosis.remedy.unwrap_or_default().into(),
+    })
+}
+
+/// Returns `None` unless the agent of `config` runs and has a majority.
+fn query_quorate_status(ctx: &CliContext, config: &Config) -> Option<StatusView> {
     let socket = ctx.globals.socket.clone().unwrap_or_else(|| config.control_socket());
     let status = daemon_client(ctx).with_socket(socket).fetch_status(false).ok()?;
-    (status.quorate && status.tenant == config.tenant).then_some(status.applied_index)
+    (status.quorate && status.tenant == config.tenant).then_some(status)
 }
 
 impl DnsNameSelection {
@@ -188,10 +225,9 @@ impl TicketDnsName {
 fn run_preflight_checks(
     ctx: &CliContext,
     names: &[TicketDnsName],
-    run_checks: impl Fn(&Settings) -> Vec<CheckResult>,
+    run_checks: impl Fn(&TicketDnsName) -> Vec<CheckResult>,
 ) -> Result<Exit, Failure> {
-    let results: Vec<Vec<CheckResult>> =
-        names.iter().map(|name| run_checks(&name.settings)).collect();
+    let results: Vec<Vec<CheckResult>> = names.iter().map(run_checks).collect();
     if ctx.out.is_machine_readable() {
         let tickets: Vec<Value> =
             names.iter().zip(&results).map(|(n, f)| preflight_to_json(n, f)).collect();

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tierce_agent::routes;
 use tierce_api::check::{Check, Grade};
 use tierce_api::control::RouteView;
-use tierce_config::{Config, RouteConfig};
+use tierce_config::{AddressConfig, Config, RouteConfig};
 use tierce_remedy::{Diagnosis, Tierce, remedy};
 
 use crate::CliContext;
@@ -100,13 +100,15 @@ fn no_routes_error(ticket: Option<&str>, source: &str) -> Failure {
 }
 
 impl RouteSelection {
-    fn load_routes(&self) -> Result<Vec<(String, RouteConfig)>, Failure> {
+    fn load_routes(&self) -> Result<Vec<(String, RouteConfig, Vec<AddressConfig>)>, Failure> {
         let path = self.config.clone().unwrap_or_else(default_config_path);
         let config: Config = load_config(&path)?;
         let wanted = |name: &str| self.ticket.as_deref().is_none_or(|ticket| ticket == name);
         let tickets = config.tickets.iter().filter(|t| wanted(&t.name));
         let routes: Vec<_> = tickets
-            .flat_map(|t| t.routes().into_iter().map(|route| (t.name.clone(), route)))
+            .flat_map(|t| {
+                t.routes().into_iter().map(|route| (t.name.clone(), route, t.addresses.clone()))
+            })
             .collect();
         if routes.is_empty() {
             return Err(no_routes_error(self.ticket.as_deref(), &path.display().to_string()));
@@ -158,8 +160,8 @@ fn probe_routers_without_agent(
         )
     })?;
     let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_ROUTER_TIMEOUT);
-    let probe = |(ticket, route): (String, RouteConfig)| {
-        let route = runtime.block_on(routes::preflight_route(&route, timeout));
+    let probe = |(ticket, route, addresses): (String, RouteConfig, Vec<AddressConfig>)| {
+        let route = runtime.block_on(routes::preflight_route(&route, &addresses, timeout));
         TicketRoute { ticket, route }
     };
     Ok(routes.into_iter().map(probe).collect())
@@ -214,7 +216,7 @@ fn print_routing_daemon_config(
     selection: &RouteSelection,
 ) -> Result<Exit, Failure> {
     let (mut text, mut printed_lines) = (String::new(), BTreeSet::new());
-    for (ticket, route) in selection.load_routes()? {
+    for (ticket, route, _) in selection.load_routes()? {
         let Some(lines) = routes::required_daemon_config(&route) else { continue };
         let lines = lines.map_err(|error| {
             Failure::from_diagnosis(

@@ -286,6 +286,7 @@ impl RouterConfig {
                     protocol,
                     route_map,
                     vrf: self.vrf.clone(),
+                    owner: None,
                 })
             }
             RoutingDaemon::GoBgp | RoutingDaemon::ExaBgp if protocol == RoutingProtocol::Ospf => {

@@ -64,6 +64,8 @@ impl TicketFailure {
 /// A service that has started here, and is not yet known to be reachable by clients.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingReachability {
+    /// The grant is older than this agent, so the service may have had clients for long.
+    pub(crate) is_inherited: bool,
     pub(crate) term: Term,
     pub(crate) started_at: Instant,
     pub(crate) moved_from: Option<MemberName>,

@@ -137,6 +137,9 @@ pub enum PreflightCheck {
     ExportPolicy,
     /// The outbound filter passes the term on as the route's metric.
     Metric,
+    /// The daemon will send the prefix only if an address with its prefix length appears. The grade
+    /// is `Good`, because only the caller knows which addresses it will add.
+    NeedsConnectedRoute,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

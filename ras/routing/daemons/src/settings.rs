@@ -83,6 +83,8 @@ pub struct FrrSettings {
     pub route_map: String,
     /// The VRF of the BGP or OSPF instance. `None` is the default VRF.
     pub vrf: Option<String>,
+    /// BGP only: one word that tells this client's routes from those of others that share bgpd.
+    pub owner: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,6 +119,7 @@ impl Default for FrrSettings {
             protocol: RoutingProtocol::Bgp,
             route_map: "tierce".to_owned(),
             vrf: None,
+            owner: None,
         }
     }
 }

@@ -36,6 +36,7 @@ use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::reload::{find_protection_regression, note_reload};
 use crate::report::build_redactor;
+use crate::routes::find_unannounceable_routes;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::AgentContext;
 
@@ -169,6 +170,8 @@ impl Agent {
         {
             refused.push(format!("{member} cannot be reached from {socket}; restart the agent"));
         }
+        let reasons = self.renew_while(Box::pin(find_unannounceable_routes(&old, &new))).await;
+        refused.extend(reasons);
         if !refused.is_empty() {
             return Err(ReloadError::UnsupportedChanges(refused));
         }

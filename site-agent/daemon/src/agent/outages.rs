@@ -139,7 +139,8 @@ impl OutageMonitor {
             let start = state.pending_reachability.get(id);
             let start = start.filter(|start| status.is_some_and(|s| s.term == start.term));
             let faults = (local.ticket_faults.get(name), reports.probe_failures.get(name));
-            let (outage, reason) = find_outage(status, faults, start.is_some()).unzip();
+            let is_new_start = start.is_some_and(|start| !start.is_inherited);
+            let (outage, reason) = find_outage(status, faults, is_new_start).unzip();
             let (tracker, moves_on_remote_probes) =
                 (trackers.remove(id), config.move_on_remote_probes == Some(true));
             let is_holder = status.is_some_and(LocalTicketStatus::is_active);
@@ -183,7 +184,7 @@ fn has_unexported_route(status: &LocalTicketStatus) -> bool {
 fn find_outage(
     status: Option<&LocalTicketStatus>,
     (fault, probe_failure): (Option<&Fault>, Option<&Fault>),
-    is_start_unconfirmed: bool,
+    is_new_start: bool,
 ) -> Option<((Term, HandoverCause), String)> {
     let status = status?;
     let cause = match (status.unrecoverable_reason, fault.map(|fault| fault.cause)) {
@@ -195,9 +196,7 @@ fn find_outage(
         (_, Some(Cause::Unreachable)) => Some(HandoverCause::Unreachable),
         (_, Some(Cause::StandbyUnfit)) if !status.is_active() => Some(HandoverCause::Unreachable),
         // Once the name points here, a move would only need another update.
-        (_, Some(Cause::NameNotWritten)) if is_start_unconfirmed => {
-            Some(HandoverCause::Unreachable)
-        }
+        (_, Some(Cause::NameNotWritten)) if is_new_start => Some(HandoverCause::Unreachable),
         // A resource is being restarted, or an operator has stopped it.
         (_, Some(Cause::NotRunning | Cause::Starting)) => return None,
         _ => None,

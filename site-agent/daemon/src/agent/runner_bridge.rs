@@ -107,7 +107,10 @@ impl Agent {
                 .map(|ledger| (ledger.configuration().0.timing, member.last_index_at_start()))
         });
         let Some((timing, known)) = read.await.flatten() else { return };
-        self.startup_log_index = known;
+        if known != self.startup_log_index {
+            self.startup_log_index = known;
+            self.shared.runner.send_command(RunnerCommand::SetStartupLogIndex(known));
+        }
         if timing != self.lease_timing {
             self.lease_timing = timing;
             self.headroom.forget_heartbeat();
@@ -203,9 +206,15 @@ impl Agent {
                 (measured.last_start_duration, measured.consecutive_failed_starts) =
                     (Some(duration), 0);
                 let (started, from) = (Instant::now(), self.move_source_sites.remove(&ticket));
+                let is_inherited = term.index() <= self.startup_log_index;
                 state.pending_reachability.insert(
                     ticket,
-                    PendingReachability { term, started_at: started, moved_from: from },
+                    PendingReachability {
+                        term,
+                        started_at: started,
+                        moved_from: from,
+                        is_inherited,
+                    },
                 );
                 let unblocked = state.ticket_failures.remove(&ticket).is_some();
                 drop(state);

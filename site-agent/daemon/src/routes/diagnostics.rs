@@ -7,9 +7,9 @@ use std::time::Duration;
 use tierce_api::check::{Check, CheckOutcome};
 use tierce_api::control::{RoutePeer, RouteView};
 use tierce_api::finding::{Cause, Finding, Severity};
-use tierce_config::RouteConfig;
 use tierce_config::limits::DEFAULT_BGP_HOLD_TIME;
 use tierce_config::speakers::RouteConfigError;
+use tierce_config::{AddressConfig, RouteConfig};
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_routing::{
@@ -155,13 +155,20 @@ pub(super) fn describe_protections(route: &RouteConfig, view: &RouteView) -> Vec
 
 /// Opens sessions with the route's real settings, but announces nothing. Call this only while no
 /// agent runs on this machine, because a router accepts one session per host.
-pub async fn preflight_route(route: &RouteConfig, timeout: Duration) -> RouteView {
+pub async fn preflight_route(
+    route: &RouteConfig,
+    addresses: &[AddressConfig],
+    timeout: Duration,
+) -> RouteView {
     let backend = match route.load_backend_settings() {
         Ok(backend) => backend,
         Err(error) => return failed_route_view(route, error),
     };
     match preflight(&backend, route.prefix(), Instant::now() + timeout).await {
-        Ok(status) => route_view(route, status),
+        Ok(mut status) => {
+            super::frr::grade_connected_route(&mut status, route.prefix(), addresses);
+            route_view(route, status)
+        }
         Err(error) => failed_route_view(route, error),
     }
 }

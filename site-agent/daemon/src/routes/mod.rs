@@ -8,6 +8,7 @@
 //! in common.
 
 mod diagnostics;
+mod frr;
 mod repair;
 mod speaker_thread;
 
@@ -15,8 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_api::control::RouteView;
-use tierce_config::{BgpConfig, BgpPeerConfig, Config, RouteConfig, TicketConfig};
+use tierce_config::{AddressConfig, BgpConfig, BgpPeerConfig, Config, RouteConfig, TicketConfig};
 use tierce_routing::{Advertisement, AnnounceError, Announcer, Backend};
+use tierce_routing_daemons::DaemonSettings;
 use tierce_ticket::ids::Term;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -25,6 +27,7 @@ use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
 pub(crate) use diagnostics::bfd_warnings;
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
+pub(crate) use frr::find_unannounceable_routes;
 
 pub use tierce_config::speakers::RouteConfigError;
 
@@ -64,11 +67,22 @@ pub(crate) struct RouteAnnouncers {
     /// Started with the first built-in speaker.
     speaker_thread: Option<SpeakerThread>,
     repair: RouteRepairState,
+    /// Marks this agent's routes in FRR.
+    owner: Option<String>,
     /// From the last reload.
     pub(crate) preloaded_backends: PreloadedBackends,
 }
 
 impl RouteAnnouncers {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self { owner: Some(format!("{}/{}", config.tenant, config.site)), ..Self::default() }
+    }
+
+    /// From now on, this agent's other routes are removed from FRR in the background.
+    pub(crate) fn set_routes_in_use(&self, routes: &[&RouteConfig]) {
+        self.repair.target.orphan_sweeper.set_routes(self.owner.clone(), routes);
+    }
+
     /// Starts the route's announcer, and advertises a standby route if one is configured. An
     /// announcer that cannot start is no error: the route's view shows why, and a repair retries.
     pub(crate) fn start_announcer(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
@@ -95,6 +109,7 @@ impl RouteAnnouncers {
         route: &RouteConfig,
         term: Term,
     ) -> Result<(), RouteUpdateError> {
+        self.repair.target.orphan_sweeper.keep_prefix(route.prefix());
         self.repair.withdrawn_routes.remove(&(route.speaker_sharing_key(), route.prefix()));
         Ok(self
             .get_or_spawn_announcer(route)?
@@ -139,7 +154,7 @@ impl RouteAnnouncers {
     pub(crate) fn would_interrupt(&self, old: &[RouteConfig], new: &[RouteConfig]) -> bool {
         let mut survives_by_prefix = BTreeMap::new();
         for route in old {
-            let peers = self.route_view(route).peers;
+            let peers = self.route_view(route, &[]).peers;
             for successor in new.iter().filter(|other| other.prefix() == route.prefix()) {
                 for peer in peers.iter().filter(|peer| peer.up) {
                     *survives_by_prefix.entry(route.prefix()).or_insert(false) |=
@@ -150,20 +165,22 @@ impl RouteAnnouncers {
         survives_by_prefix.values().any(|survives| !survives)
     }
 
-    /// Returns the last known state of a route.
-    pub(crate) fn route_view(&self, route: &RouteConfig) -> RouteView {
+    /// Returns the last known state of a route. `addresses` are those of its ticket.
+    pub(crate) fn route_view(&self, route: &RouteConfig, addresses: &[AddressConfig]) -> RouteView {
         let key = route.speaker_sharing_key();
         let Some(announcer) = self.announcers.get(&key) else {
             let reason = self.repair.start_errors.get(&key).map(String::as_str);
             return diagnostics::failed_route_view(route, reason.unwrap_or("it has no announcer"));
         };
-        diagnostics::route_view(route, announcer.cached_route_status(route.prefix()))
+        let mut status = announcer.cached_route_status(route.prefix());
+        frr::grade_connected_route(&mut status, route.prefix(), addresses);
+        diagnostics::route_view(route, status)
     }
 
     /// Describes which protections the route currently provides: routers drop a silent node (L3),
     /// and prefer the newer term (L4).
     pub(crate) fn describe_protections(&self, route: &RouteConfig) -> Vec<String> {
-        diagnostics::describe_protections(route, &self.route_view(route))
+        diagnostics::describe_protections(route, &self.route_view(route, &[]))
     }
 
     /// The built-in speakers fall silent unless the next call follows within `max_silence`.
@@ -202,7 +219,12 @@ impl RouteAnnouncers {
         Ok(&self.announcers[&key])
     }
 
-    fn spawn_announcer(&mut self, key: &str, backend: Backend) -> Result<(), RouteUpdateError> {
+    fn spawn_announcer(&mut self, key: &str, mut backend: Backend) -> Result<(), RouteUpdateError> {
+        if let Backend::Daemon(config) = &mut backend
+            && let DaemonSettings::Frr(settings) = &mut config.daemon
+        {
+            settings.owner.clone_from(&self.owner);
+        }
         // A routing daemon sends its own keepalives.
         let _runtime = match (&backend, &mut self.speaker_thread) {
             (Backend::Daemon(_), _) => None,

@@ -16,6 +16,7 @@ use tierce_routing_daemons::PreflightCheck;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::frr::OrphanSweeper;
 use super::{RouteAnnouncers, RouteConfigError, RouteUpdateError};
 
 /// How often key files are read, and failed announcers started again.
@@ -33,6 +34,7 @@ struct RepairExchange {
 pub(crate) struct RouteRepairTarget {
     exchange: Arc<Mutex<RepairExchange>>,
     next_load_at: Option<Instant>,
+    pub(super) orphan_sweeper: OrphanSweeper,
 }
 
 impl RouteRepairTarget {
@@ -52,7 +54,12 @@ impl RepairTarget for RouteRepairTarget {
             self.lock().loaded_backends = backends.unwrap_or_default();
             self.next_load_at = Some(Instant::now() + BACKEND_LOAD_INTERVAL);
         }
+        let orphans = self.orphan_sweeper.sweep().await;
         let report = &mut self.lock().report;
+        report.repairs.extend(orphans.iter().map(|prefix| Repair {
+            subject: RepairSubject::StrayRoute(prefix.to_string()),
+            tickets: Vec::new(),
+        }));
         let repairs = std::mem::take(&mut report.repairs);
         ReconcileReport { repairs, unrepaired_faults: report.unrepaired_faults.clone() }
     }
@@ -61,7 +68,7 @@ impl RepairTarget for RouteRepairTarget {
 /// The maps are keyed by [`RouteConfig::speaker_sharing_key`].
 #[derive(Default)]
 pub(super) struct RouteRepairState {
-    target: RouteRepairTarget,
+    pub(super) target: RouteRepairTarget,
     pub(super) start_errors: BTreeMap<String, String>,
     /// The speakers that run with a key that the next agent could not read.
     key_errors: BTreeMap<String, String>,

@@ -1,6 +1,6 @@
 //! Opens and shuts a ticket's endpoints: kernel gate, service address and routes.
 //!
-//! The gate and the address are opened first and shut last. They are this node's own data plane,
+//! The gate and the address are opened and shut first. They are this node's own data plane,
 //! and take effect regardless of stale routes and caches (the first rule in switchover.md). Routes
 //! and DNS records follow. Both carry the term, so a newer holder automatically overrules an older
 //! one (the second rule). A site that releases a ticket leaves the DNS records unchanged.
@@ -22,7 +22,7 @@ use tierce_ticket::time::HolderTime;
 
 use super::address_refresher::{AddressRefresh, AddressRefresher};
 use super::address_repair::{AddressRepairTarget, AddressWriter, INFINITE_ADDRESS_LIFETIME};
-use super::conntrack::ConntrackFlushQueue;
+use super::connection_cleanup::ConnectionCleanupQueue;
 use super::settings::{LeaseLossAction, TicketSettings};
 use crate::routes::RouteAnnouncers;
 
@@ -80,7 +80,7 @@ pub(crate) struct Endpoints {
     address_refresher: Option<AddressRefresher>,
     pub(super) address_repair: AddressRepairTarget,
     addresses_refreshed_at: HolderTime,
-    conntrack_flushes: ConntrackFlushQueue,
+    connection_cleanup: ConnectionCleanupQueue,
     pub(super) route_announcers: RouteAnnouncers,
     /// The error of the last gate renewal. Status shows it for every gated ticket.
     gate_renewal_error: Option<String>,
@@ -95,8 +95,8 @@ impl Endpoints {
             address_refresher: None,
             address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
-            conntrack_flushes: ConntrackFlushQueue::default(),
-            route_announcers: RouteAnnouncers::default(),
+            connection_cleanup: ConnectionCleanupQueue::default(),
+            route_announcers: RouteAnnouncers::new(config),
             gate_renewal_error: None,
         }
     }
@@ -188,6 +188,7 @@ impl Endpoints {
             } else {
                 Some(deadline.ok_or(EndpointError::NoLease)?)
             };
+            self.connection_cleanup.mark_reopened(address.ip);
             self.open_gate(settings, address, deadline)?;
             self.add_address(address, deadline)?;
         }
@@ -212,7 +213,6 @@ impl Endpoints {
             // If the gate is required, `prepare_for_ticket` has already forbidden the start.
             return if required { Err(EndpointError::NoGate) } else { Ok(()) };
         };
-        self.conntrack_flushes.mark_reopened(address.ip);
         let opened = gate.renew(address.ip, Deadline(deadline.as_nanos()));
         self.gate_renewal_error = None;
         opened.map_err(EndpointError::from)
@@ -280,21 +280,23 @@ impl Endpoints {
         settings: &TicketSettings,
         address: &AddressConfig,
     ) -> Result<(), EndpointError> {
-        let mut result = Ok(());
-        if is_gated(settings, address)
-            && let LazyHandle::Ready(gate) = &mut self.gate
-        {
-            result = match gate.shut(address.ip) {
-                Ok(()) | Err(GateError::NotGuarded(_)) => Ok(()),
-                Err(error) => Err(error.into()),
-            };
-            tracing::debug!(ticket = %settings.name, "address shut");
-            // The connections that a standby forwards lead to the holder, and must go on.
-            if address.when_shut != ShutPolicy::Forward {
-                self.conntrack_flushes.enqueue(address.ip);
-            }
+        let gate_result = match &mut self.gate {
+            LazyHandle::Ready(gate) if is_gated(settings, address) => Some(gate.shut(address.ip)),
+            _ => None,
+        };
+        tracing::debug!(ticket = %settings.name, "address shut");
+        let delete_result = self.delete_address(address);
+        if gate_result.is_some() || address.interface.is_some() {
+            self.connection_cleanup.reset_sockets(address.ip);
         }
-        result.and(self.delete_address(address))
+        // The connections that a standby forwards lead to the holder, and must go on.
+        if gate_result.is_some() && address.when_shut != ShutPolicy::Forward {
+            self.connection_cleanup.flush_conntrack(address.ip);
+        }
+        match gate_result {
+            None | Some(Ok(()) | Err(GateError::NotGuarded(_))) => delete_result,
+            Some(Err(error)) => Err(error.into()),
+        }
     }
 
     pub(super) fn delete_address(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
@@ -417,7 +419,11 @@ impl Endpoints {
     }
 
     pub(crate) fn route_views(&self, settings: &TicketSettings) -> Vec<RouteView> {
-        settings.routes.iter().map(|route| self.route_announcers.route_view(route)).collect()
+        settings
+            .routes
+            .iter()
+            .map(|route| self.route_announcers.route_view(route, &settings.addresses))
+            .collect()
     }
 
     pub(crate) async fn close_router_sessions(&mut self) {

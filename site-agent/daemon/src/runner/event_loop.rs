@@ -19,7 +19,7 @@ use tierce_guard_client::{GuardLink, GuardLinkEvent, KernelLeases};
 use tierce_lender::SeatUsage;
 use tierce_reconciler::{Reconciler, Repair};
 use tierce_ticket::holder::StopReason;
-use tierce_ticket::ids::{SessionId, Term, TicketId};
+use tierce_ticket::ids::{LogIndex, SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
@@ -190,6 +190,8 @@ pub(super) struct RunnerTask {
     pub(super) tickets_awaiting_process_scan: BTreeSet<String>,
     /// Resources found running at startup may continue without a command until this time.
     pub(super) startup_grace_deadline: HolderTime,
+    /// Grants up to this index are inherited from the previous agent.
+    pub(super) startup_log_index: LogIndex,
     pub(super) backend: Arc<dyn SiteBackend>,
     pub(super) site_monitor: SiteMonitor,
     pub(super) protection_inputs: ProtectionInputs,
@@ -260,6 +262,7 @@ impl RunnerTask {
             is_scanning_processes: false,
             tickets_awaiting_process_scan: BTreeSet::new(),
             startup_grace_deadline: grace,
+            startup_log_index: LogIndex(0),
             options,
         }
     }
@@ -473,6 +476,7 @@ impl RunnerTask {
                 }
             }
             RunnerCommand::RenewLease { deadline } => self.handle_lease_renewal(deadline),
+            RunnerCommand::SetStartupLogIndex(index) => self.startup_log_index = index,
             RunnerCommand::PinTicketDeadline { ticket, name, deadline } => {
                 if let Some(index) = self.bind_ticket_id(ticket, &name) {
                     self.tickets[index].pinned_deadline = Some(deadline);

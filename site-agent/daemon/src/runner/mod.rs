@@ -35,7 +35,7 @@ mod address_refresher;
 mod address_repair;
 mod adoption;
 mod borrowers;
-mod conntrack;
+mod connection_cleanup;
 mod crash_loop;
 mod dns;
 mod effects;
@@ -74,7 +74,7 @@ use tierce_executor::protection::ProtectionAssessment;
 use tierce_lender::Lender;
 use tierce_ticket::entry::{FailoverMode, RegrantCondition};
 use tierce_ticket::holder::StopReason;
-use tierce_ticket::ids::{SessionId, Term, TicketId};
+use tierce_ticket::ids::{LogIndex, SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
@@ -127,6 +127,8 @@ pub enum RunnerCommand {
         ticket: TicketId,
         name: String,
     },
+    /// Grants up to this index are inherited from the previous agent.
+    SetStartupLogIndex(LogIndex),
     /// Retries an abandoned start. Ignored unless a `Run` command is in force.
     RetryStart {
         ticket: TicketId,

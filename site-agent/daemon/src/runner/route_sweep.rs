@@ -23,6 +23,8 @@ impl RunnerTask {
         if now < self.startup_grace_deadline {
             return;
         }
+        let in_use: Vec<_> = self.tickets.iter().flat_map(|entry| &entry.settings.routes).collect();
+        self.endpoints.route_announcers.set_routes_in_use(&in_use);
         for index in 0..self.tickets.len() {
             self.apply_endpoints_after_session_loss(now, index);
             let (settings, machine) =

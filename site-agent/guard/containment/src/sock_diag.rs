@@ -1,4 +1,4 @@
-//! Finds and destroys a resource's TCP connections through `sock_diag(7)`.
+//! Finds and destroys the TCP connections of a resource or an address through `sock_diag(7)`.
 //!
 //! The egress rule *stamps* each connection that sends under it with an entry in a BPF map. The
 //! stamp also identifies *orphans*, the connections that no process has open, even if their cgroup
@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ const CLOSING_STATES: u32 = (1 << 4) | (1 << 9) | (1 << 11);
 /// The closing states plus `ESTABLISHED`, `SYN_SENT` and `CLOSE_WAIT`. No other state has data to
 /// send.
 const SENDING_STATES: u32 = CLOSING_STATES | (1 << 1) | (1 << 2) | (1 << 8);
+/// The bit of the state in which a socket has sent everything, and waits for its peer's FIN.
+const FIN_WAIT2_STATE: u32 = 1 << 5;
 const NLMSG_HEADER_SIZE: usize = 16;
 const INET_DIAG_MSG_SIZE: usize = 72;
 
@@ -33,6 +36,8 @@ struct TcpConnectionInfo {
     family: u8,
     /// `inet_diag_sockid`. Its cookie distinguishes a later connection with the same ports.
     socket_id: [u8; 48],
+    local_address: IpAddr,
+    may_send: bool,
     is_closing: bool,
     has_queued_data: bool,
     is_orphan: bool,
@@ -57,7 +62,7 @@ pub(crate) fn close_orphans_of_cgroups(
     drain_timeout: Duration,
 ) -> io::Result<()> {
     drain_and_reset(drain_timeout, |netlink| {
-        netlink.dump_connections(&[], |c| {
+        netlink.dump_connections(SENDING_STATES, &[], |c| {
             c.is_orphan && c.cgroup_id.is_some_and(|id| cgroup_ids.contains(&id))
         })
     })
@@ -100,6 +105,29 @@ pub(crate) fn destroy_orphans(stamps: BorrowedFd<'_>) -> io::Result<()> {
         .try_for_each(|c| netlink.destroy_connection(c))
 }
 
+/// Resets the TCP connections whose local end is `address`, which no longer passes packets.
+///
+/// A server that stops gracefully would wait for their clients until its timeout. It can still read
+/// what it has received, and its listeners stay. Nothing is reset if `has_reopened` returns `true`
+/// after the search, because the connections may then be new ones.
+///
+/// # Errors
+///
+/// Fails without `CAP_NET_ADMIN`, or if the kernel lacks `CONFIG_INET_DIAG_DESTROY`.
+pub fn reset_connections_of_address(
+    address: IpAddr,
+    has_reopened: impl FnOnce() -> bool,
+) -> io::Result<()> {
+    let mut netlink = SockDiagClient::open()?;
+    let connections = netlink.dump_connections(SENDING_STATES | FIN_WAIT2_STATE, &[], |c| {
+        c.local_address == address && (c.may_send || !c.is_orphan)
+    })?;
+    if has_reopened() {
+        return Ok(());
+    }
+    connections.iter().try_for_each(|connection| netlink.destroy_connection(connection))
+}
+
 struct SockDiagClient {
     socket: File,
     buffer: Vec<u8>,
@@ -122,17 +150,18 @@ impl SockDiagClient {
             .map(u16::to_ne_bytes)
             .concat();
         storages.extend(stamps.as_raw_fd().to_ne_bytes());
-        self.dump_connections(&storages, |connection| connection.has_sent_under_rule)
+        self.dump_connections(SENDING_STATES, &storages, |c| c.has_sent_under_rule)
     }
 
     fn dump_connections(
         &mut self,
+        states: u32,
         attributes: &[u8],
         is_selected: impl Fn(&TcpConnectionInfo) -> bool,
     ) -> io::Result<Vec<TcpConnectionInfo>> {
         let mut connections = Vec::new();
         for family in [libc::AF_INET, libc::AF_INET6] {
-            let mut body = encode_request(family as u8, &[0; 48]);
+            let mut body = encode_request(family as u8, states, &[0; 48]);
             body.extend(attributes);
             connections.extend(self.request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)?);
         }
@@ -141,7 +170,7 @@ impl SockDiagClient {
     }
 
     fn destroy_connection(&mut self, connection: &TcpConnectionInfo) -> io::Result<()> {
-        let body = encode_request(connection.family, &connection.socket_id);
+        let body = encode_request(connection.family, u32::MAX, &connection.socket_id);
         match self.request(SOCK_DESTROY, libc::NLM_F_ACK, &body) {
             Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)) => Ok(()),
             result => result.map(drop),
@@ -180,8 +209,8 @@ impl SockDiagClient {
 }
 
 /// The layout is `struct inet_diag_req_v2`.
-fn encode_request(family: u8, id: &[u8; 48]) -> Vec<u8> {
-    [&[family, libc::IPPROTO_TCP as u8, 0, 0][..], &SENDING_STATES.to_ne_bytes(), id].concat()
+fn encode_request(family: u8, states: u32, id: &[u8; 48]) -> Vec<u8> {
+    [&[family, libc::IPPROTO_TCP as u8, 0, 0][..], &states.to_ne_bytes(), id].concat()
 }
 
 /// The payload of an attribute that follows `inet_diag_msg`.
@@ -203,6 +232,11 @@ fn parse_connection(message: &[u8]) -> Option<TcpConnectionInfo> {
     Some(TcpConnectionInfo {
         family,
         socket_id: bytes_at(message, 4)?,
+        local_address: match i32::from(family) {
+            libc::AF_INET => bytes_at::<4>(message, 8)?.into(),
+            _ => Ipv6Addr::from(bytes_at::<16>(message, 8)?).to_canonical(),
+        },
+        may_send: SENDING_STATES & (1 << state) != 0,
         is_closing,
         has_queued_data: u32::from_ne_bytes(bytes_at(message, 60)?) > u32::from(is_closing),
         is_orphan: u32::from_ne_bytes(bytes_at(message, 68)?) == 0,
@@ -215,4 +249,40 @@ fn parse_connection(message: &[u8]) -> Option<TcpConnectionInfo> {
 
 fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
     bytes.get(offset..)?.first_chunk().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Shutdown, TcpListener, TcpStream};
+
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    #[test]
+    fn reset_ends_only_the_connections_of_the_address_and_keeps_received_data() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        std::process::Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap();
+        for wildcard in ["0.0.0.0:0", "[::]:0"] {
+            let listener = TcpListener::bind(wildcard).unwrap();
+            let port = listener.local_addr().unwrap().port();
+            let mut pairs = ["127.0.0.2", "127.0.0.2", "127.0.0.3"].map(|host| {
+                (TcpStream::connect((host, port)).unwrap(), listener.accept().unwrap().0)
+            });
+            pairs[0].0.write_all(b"x").unwrap();
+            pairs[0].1.peek(&mut [0]).unwrap();
+            pairs[1].1.shutdown(Shutdown::Write).unwrap();
+            // This segment also acknowledges the FIN.
+            pairs[1].0.write_all(b"x").unwrap();
+            for has_reopened in [true, false] {
+                reset_connections_of_address([127, 0, 0, 2].into(), || has_reopened).unwrap();
+                let is_connected = pairs.each_ref().map(|(_, server)| server.peer_addr().is_ok());
+                assert_eq!(is_connected, [has_reopened, has_reopened, true]);
+            }
+            assert_eq!(pairs[0].1.read(&mut [0]).unwrap(), 1);
+        }
+    }
 }

@@ -40,10 +40,15 @@ pub fn ip_keyword(prefix: IpNet) -> &'static str {
 /// Returns the commands that write a route map for the prefix and attach it to a `network` line.
 /// Repeating that line makes bgpd apply the map at once; otherwise bgpd would wait 5 s.
 /// `instance_line` opens the BGP instance, such as `router bgp 65001 vrf red`.
-pub fn bgp_announce_commands(route: &Route, instance_line: String) -> Vec<String> {
+pub fn bgp_announce_commands(
+    route: &Route,
+    instance_line: String,
+    owner: Option<&str>,
+) -> Vec<String> {
     let (map, family) = (policy_name(route.prefix), family_name(route.prefix));
     let mut lines =
         vec![format!("route-map {map} permit 10"), format!("set metric {}", route.metric)];
+    lines.push(owner.map_or_else(|| "no description".to_owned(), |o| format!("description {o}")));
     lines.push(match route.communities.as_slice() {
         [] => "no set community".to_owned(),
         _ => format!("set community {}", format_communities(route)),
@@ -69,6 +74,41 @@ pub fn bgp_withdraw_commands(prefix: IpNet, instance_line: String) -> Vec<String
         "exit".to_owned(),
         format!("no route-map {}", policy_name(prefix)),
     ]
+}
+
+/// Pairs each indented line of a running configuration with the line that opens its section.
+fn lines_with_section(config: &str) -> Vec<(&str, &str)> {
+    let (mut section, mut lines) = ("", Vec::new());
+    for line in config.lines() {
+        if line.starts_with(' ') {
+            lines.push((section, line.trim()));
+        } else if line != "!" {
+            section = line;
+        }
+    }
+    lines
+}
+
+/// Returns the prefix and the instance line of each `network` line that `owner` has written.
+pub(super) fn find_owned_networks(config: &str, owner: &str) -> Vec<(IpNet, String)> {
+    let (lines, description) = (lines_with_section(config), format!("description {owner}"));
+    let networks = lines.iter().filter_map(|&(section, line)| {
+        let (prefix, map) = line.strip_prefix("network ")?.split_once(" route-map ")?;
+        let prefix: IpNet = prefix.parse().ok()?;
+        let entry = format!("route-map {map} permit 10");
+        let is_owned = map == policy_name(prefix)
+            && lines.iter().any(|&(head, text)| head == entry && text == description);
+        is_owned.then(|| (prefix, section.to_owned()))
+    });
+    networks.collect()
+}
+
+pub(super) fn has_import_check(config: &str, vrf: Option<&str>) -> bool {
+    !lines_with_section(config).into_iter().any(|(section, line)| {
+        line == "no bgp network import-check"
+            && section.split(' ').skip_while(|word| *word != "vrf").nth(1)
+                == vrf.filter(|name| *name != "default")
+    })
 }
 
 /// The `redistribute connected` setup in ospfd's running configuration.
@@ -181,6 +221,19 @@ mod tests {
         route-map tierce permit 10\n match ip address prefix-list own\nexit\n!\n\
         route-map tierce permit 1234\n match ip address prefix-list tierce-192.0.2.10/32\n \
         set metric 7\nexit\n!\nroute-map other permit 5\n match ip address prefix-list x\nexit\n";
+
+    #[test]
+    fn reads_owner_and_import_check_from_their_own_sections() {
+        let config = "router bgp 1 vrf red\n no bgp network import-check\n!\n  \
+            network 10.0.0.0/8 route-map tierce-10.0.0.0/8\n  \
+            network 11.0.0.0/8 route-map tierce-11.0.0.0/8\nexit\n\
+            route-map tierce-10.0.0.0/8 permit 10\n description acme/paris\nexit\n";
+        let prefix: IpNet = "10.0.0.0/8".parse().unwrap();
+        let expected = [(prefix, "router bgp 1 vrf red".to_owned())];
+        assert_eq!(find_owned_networks(config, "acme/paris"), expected);
+        assert!(find_owned_networks(config, "other/paris").is_empty());
+        assert!(has_import_check(config, None) && !has_import_check(config, Some("red")));
+    }
 
     #[test]
     fn finds_existing_entry_and_preserves_foreign_entries() {

@@ -15,10 +15,13 @@
 //!
 //! These commands change only the running configuration. If an operator types `write memory`, the
 //! current term is saved too. After the next restart the agent corrects or withdraws that route.
+//! The route map's description names the agent, which so finds the prefixes that it has given up.
 
 pub mod commands;
 pub mod show_json;
 pub mod vty;
+
+use std::time::Duration;
 
 use ipnet::IpNet;
 use tokio::time::Instant;
@@ -33,6 +36,10 @@ use show_json::Neighbour;
 use vty::Response;
 
 pub(crate) const DAEMON_NAME: &str = "FRR";
+/// Only the whole running configuration shows the import check, and printing it can be slow.
+const IMPORT_CHECK_CACHE_TIME: Duration = Duration::from_secs(30);
+/// Short, because changes of routes wait behind this query.
+const ZEBRA_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 static VTY_FRAMING: Framing = Framing {
     daemon_name: DAEMON_NAME,
     command_terminator: 0,
@@ -47,6 +54,8 @@ pub(crate) struct FrrClient {
     /// Each request first selects the daemon for its prefix, because OSPF has one for each family.
     socket: ControlSocket,
     daemon_name: &'static str,
+    /// Whether bgpd's import check is on, and when that answer expires.
+    cached_import_check: Option<(bool, Instant)>,
     settings: FrrSettings,
 }
 
@@ -61,6 +70,8 @@ pub(crate) fn required_config_lines(settings: &FrrSettings, prefix: IpNet) -> St
                 "! Each neighbour that shall have the route needs a policy that lets it out \
                  without\n\
                  ! setting the metric, and no graceful restart. Prepend in that policy.\n\
+                 ! Unless the service address has the prefix length of the route, bgpd also\n\
+                 ! needs `no bgp network import-check`.\n\
                  {ip} prefix-list tierce-out permit {prefix}\n\
                  route-map UPSTREAM-OUT permit {sequence}\n \
                  match {ip} address prefix-list tierce-out\nexit\n\
@@ -75,6 +86,31 @@ pub(crate) fn required_config_lines(settings: &FrrSettings, prefix: IpNet) -> St
             ospf_instance_line(prefix, vrf)
         ),
     }
+}
+
+/// Withdraws the BGP routes of `settings.owner`, in any VRF, for which `is_orphan` is true. A saved
+/// configuration brings such routes back. Returns their prefixes.
+///
+/// # Errors
+///
+/// Fails if bgpd is unreachable, refuses a command, or misses `deadline`.
+pub async fn withdraw_orphans(
+    settings: FrrSettings,
+    is_orphan: impl Fn(IpNet) -> bool,
+    deadline: Instant,
+) -> Result<Vec<IpNet>, RouterError> {
+    let Some(owner) = settings.owner.clone() else { return Ok(Vec::new()) };
+    let mut client = FrrClient::connect(settings, "bgpd", deadline).await?;
+    let config = client.run_command("show running-config", deadline).await?;
+    let mut withdrawn = Vec::new();
+    for (prefix, instance_line) in commands::find_owned_networks(&config, &owner) {
+        if is_orphan(prefix) {
+            let lines = commands::bgp_withdraw_commands(prefix, instance_line);
+            client.apply_config_lines(&lines, deadline).await?;
+            withdrawn.push(prefix);
+        }
+    }
+    Ok(withdrawn)
 }
 
 impl FrrClient {
@@ -102,7 +138,7 @@ impl FrrClient {
     ) -> Result<Self, RouterError> {
         let path = settings.socket_dir.join(format!("{daemon_name}.vty"));
         let socket = ControlSocket::connect(&VTY_FRAMING, &path, deadline).await?;
-        let mut session = Self { socket, daemon_name, settings };
+        let mut session = Self { socket, daemon_name, settings, cached_import_check: None };
         session.run_command("enable", deadline).await?;
         Ok(session)
     }
@@ -198,6 +234,7 @@ impl FrrClient {
             RoutingProtocol::Bgp => commands::bgp_announce_commands(
                 route,
                 self.query_bgp_instance_line(deadline).await?,
+                self.settings.owner.as_deref(),
             ),
             RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
@@ -328,6 +365,57 @@ impl FrrClient {
         Ok(report)
     }
 
+    async fn has_import_check(&mut self, deadline: Instant) -> Result<bool, RouterError> {
+        if let Some((is_on, expires_at)) = self.cached_import_check
+            && Instant::now() < expires_at
+        {
+            return Ok(is_on);
+        }
+        let config = self.run_command("show running-config", deadline).await?;
+        let is_on = commands::has_import_check(&config, self.settings.vrf.as_deref());
+        self.cached_import_check = Some((is_on, Instant::now() + IMPORT_CHECK_CACHE_TIME));
+        Ok(is_on)
+    }
+
+    /// Returns true if FRR sends `prefix` only with a route in zebra, and zebra has none.
+    async fn needs_connected_route(
+        &mut self,
+        prefix: IpNet,
+        report: &ExportReport,
+        deadline: Instant,
+    ) -> Result<bool, RouterError> {
+        // Whether a host route follows from any address depends on FRR's version.
+        if prefix.prefix_len() == prefix.max_prefix_len() {
+            return Ok(false);
+        }
+        let is_bgp = self.settings.protocol == RoutingProtocol::Bgp;
+        let is_exported = report.peers.iter().any(|peer| peer.advertised_metric.is_some());
+        if is_exported && self.originates(prefix, deadline).await? {
+            return Ok(false);
+        }
+        // Without neighbours, bgpd may not have loaded its configuration yet.
+        if is_bgp && (report.peers.is_empty() || !self.has_import_check(deadline).await?) {
+            return Ok(false);
+        }
+        let vrf = self.settings.vrf.as_deref();
+        let deadline = deadline.min(Instant::now() + ZEBRA_REQUEST_TIMEOUT);
+        let command = format!(
+            "show {} route{} {prefix} json",
+            commands::ip_keyword(prefix),
+            vrf_argument(vrf)
+        );
+        let Ok(mut zebra) = Self::connect(self.settings.clone(), "zebra", deadline).await else {
+            return Ok(false);
+        };
+        // A route from BGP may be the holder's, which is gone when this site needs it.
+        let is_usable = |source: &str| if is_bgp { source != "bgp" } else { source == "connected" };
+        Ok(match zebra.run_command(&command, deadline).await {
+            Ok(json) => !show_json::has_route_from(&json, is_usable),
+            // zebra gives a warning status if it does not have the prefix.
+            Err(error) => matches!(error, RouterError::Refused { .. }),
+        })
+    }
+
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
@@ -362,6 +450,12 @@ impl FrrClient {
                     )
                 }));
             }
+        }
+        if self.needs_connected_route(prefix, &report, deadline).await? {
+            let message =
+                format!("FRR sends {prefix} only while an address has that prefix length");
+            assessments
+                .push(PreflightAssessment::good(PreflightCheck::NeedsConnectedRoute, message));
         }
         Ok(assessments)
     }

@@ -61,6 +61,13 @@ pub fn has_sourced_path(json: &str) -> bool {
     find_object(&value, &|path| path["sourced"] == true || is_own_aggregate(path)).is_some()
 }
 
+/// Expects the output of zebra's `show ip route PREFIX json`.
+pub(super) fn has_route_from(json: &str, accepts_protocol: impl Fn(&str) -> bool) -> bool {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    find_object(&value, &|route| route["protocol"].as_str().is_some_and(&accepts_protocol))
+        .is_some()
+}
+
 /// Expects the output of `show ip ospf neighbor json` or `show ipv6 ospf6 neighbor json`. A peer
 /// is up if its adjacency is Full.
 pub fn parse_ospf_neighbours(json: &str) -> Vec<PeerExportStatus> {

@@ -164,7 +164,8 @@ impl RunnerTask {
     }
 
     /// Only a newer term fails the start. An unreachable name server must not keep the service
-    /// down, so the reconciler repeats the other failed updates.
+    /// down, so the reconciler repeats the other failed updates. Under an inherited grant no
+    /// failure counts, because a restart of the agent must not stop a service that has its lease.
     pub(super) fn handle_dns_updates(
         &mut self,
         now: HolderTime,
@@ -177,7 +178,9 @@ impl RunnerTask {
             return; // the result of a cancelled update
         }
         let errors = || results.iter().filter_map(|(_, result)| result.as_ref().err());
-        let outcome = errors().find(|e| e.is_superseded()).map_or(Ok(()), |e| Err(e.to_string()));
+        let is_new_grant = term.index() > self.startup_log_index;
+        let refusal = errors().find(|e| is_new_grant && e.is_superseded());
+        let outcome = refusal.map_or(Ok(()), |e| Err(e.to_string()));
         if let Some(names) = self.dns_names.lock().tickets.get_mut(&index)
             && names.role == Role::Holder(term)
         {
@@ -186,7 +189,8 @@ impl RunnerTask {
                     continue;
                 };
                 let (has_written, error) = (result.is_ok(), result.as_ref().err().cloned());
-                state.start_unconfirmed_until = Some(now + DNS_START_CONFIRMATION_TIME);
+                state.start_unconfirmed_until =
+                    is_new_grant.then_some(now + DNS_START_CONFIRMATION_TIME);
                 let outcome = CheckOutcome { has_written, error, ..CheckOutcome::default() };
                 state.record(now, CheckKind::FirstWrite(term), outcome);
             }

@@ -350,7 +350,7 @@ impl TicketNames {
     fn worst_problem(&self) -> Option<(Impact, String, Remedy)> {
         let errors = self.names.iter().filter_map(|state| {
             let error = state.reported_error()?;
-            let diagnosis = error.diagnose();
+            let diagnosis = error.diagnose_for_holder(&self.ticket);
             let text = format!("it cannot update {}: {}", state.spec.dns.name, diagnosis.cause);
             let advice = diagnosis.remedy.unwrap_or_default();
             let remedy = match state.spec.writer {

@@ -128,6 +128,20 @@ fn holder_is_critical_only_while_the_name_may_point_elsewhere() {
 }
 
 #[test]
+fn fence_of_another_ticket_is_reported_until_the_write_succeeds() {
+    let mut fixture = Fixture::with_one_primary(HOLDER);
+    fixture.names.ticket.push_str("web");
+    let (record, site) = ("_ticket.w.t".to_owned(), "paris".parse().unwrap());
+    let error = DnsError::Superseded { record, term: DnsTerm(9), site };
+    fixture.run(1, |_| CheckOutcome { error: Some(error.clone()), ..CheckOutcome::default() });
+    let fault = fixture.names.status().fault.unwrap();
+    assert!(fault.reason.contains("another ticket"));
+    assert!(fault.remedy.unwrap().contains("tickets move web"));
+    fixture.run(2, |_| written());
+    assert_eq!(fixture.causes().0, None);
+}
+
+#[test]
 fn one_silent_primary_of_two_only_degrades() {
     let primaries = "server = ['192.0.2.53:53', '192.0.2.54:53']";
     let mut holder = Fixture::new(HOLDER, primaries);

@@ -70,6 +70,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
             &[
                 "pages",
                 "restart-pacemaker",
+                "pacemaker-stopped",
                 "restart-nodes",
                 "profile-change",
                 "node-address",
@@ -99,6 +100,9 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "unit-standby",
                     "agent-timing",
                     "stop-reload",
+                    "slow-client",
+                    "frr-prefix",
+                    "name-move",
                 ],
             )
         },
@@ -161,7 +165,8 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         "runs slow tests with pcs, CTDB, Redis and routers",
         |cx| {
             let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-            let filter = "test(/^(compat|lab|monitor|samba|cluster::(ctdb|pacemaker|redis))::/)";
+            let filter =
+                "test(/^(compat|evacuate|lab|monitor|samba|cluster::(ctdb|pacemaker|redis))::/)";
             nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
         },
     ),
@@ -204,7 +209,14 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job_requiring_root("data-commands", "sets databases up, and restarts them", |cx| {
         parts::run_machine_tests(
             cx,
-            &["pages", "data-maintenance", "data-setup-nodes", "postgresql-accidents"],
+            &[
+                "pages",
+                "data-maintenance",
+                "data-setup-nodes",
+                "postgresql-accidents",
+                "mariadb-accidents",
+                "patroni-accidents",
+            ],
         )
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),

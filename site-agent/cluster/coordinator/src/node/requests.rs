@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// A release finds a deleted resource only by its history, which is missing between a cleanup
-    /// and the next probe.
+    /// and the next probe. A forced push skips this check, so that it can undo a mistake at once.
     fn reject_unprobed_deletions(&self, new: &Document, now: Moment) -> Result<(), ChangeError> {
         let mut tickets = self.releasing_tickets();
         tickets.extend(self.terms_by_granted_ticket.keys().cloned());
@@ -157,11 +157,13 @@ impl Node {
         let epochs = (version.admin_epoch, version.epoch);
         if push.force {
             reject_blocking_consequences(find_newly_unsupported(live, &push.new_cib).collect())?;
-        } else if push.epochs_at_consequence_check != Some(epochs) {
-            reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
+        } else {
+            self.reject_unprobed_deletions(&push.new_cib, clock.wall)?;
+            if push.epochs_at_consequence_check != Some(epochs) {
+                reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
+            }
         }
         let mut new = with_replaced_configuration(live, &push.new_cib, &self.effective_node_list());
-        self.reject_unprobed_deletions(&new, clock.wall)?;
         version.bumped(ChangeScope::Configuration).write_to(&mut new);
         annotate_orphans(live, &mut new);
         let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;

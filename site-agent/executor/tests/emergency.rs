@@ -257,3 +257,16 @@ async fn stop_confirmation_fails_if_pacemaker_starts_resource_after_probe() {
     .await;
     assert!(matches!(failures[..], [StopFailure::Probe(..)]), "{failures:?}");
 }
+
+#[tokio::test]
+async fn confirmed_stop_leaves_nothing_for_the_guard() {
+    let node = test_node();
+    let mut record = install_logging_resource(&node, "a", "stop) exit 1;;");
+    record.tickets.push("web".to_owned());
+    let store = node.executor.record_store();
+    for promoted in [false, true] {
+        store.insert(&ResourceRecord { promoted, ..record.clone() }).unwrap();
+    }
+    assert!(node.executor.forget_stopped_resource("a").unwrap());
+    assert!(!store.is_under_ticket("a"));
+}

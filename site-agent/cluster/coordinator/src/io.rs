@@ -219,6 +219,8 @@ pub enum Effect {
     /// Cancel all pending and recurring operations on this node. They are obsolete, because the
     /// node is about to replace its replica with a snapshot from another node.
     CancelOperations,
+    /// An operator has confirmed that the deleted resource with this id has stopped on this node.
+    ForgetResource(String),
     RoleChanged(Role),
     /// A problem that needs an operator's attention.
     Alarm(String),

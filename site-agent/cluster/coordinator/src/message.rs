@@ -115,6 +115,8 @@ pub enum Message {
     /// The sender still executes this fencing, even if it is no longer the coordinator.
     FencingHeartbeat {
         call: u64,
+        /// Describes the fencing to nodes that have missed its start.
+        history_entry: Box<StatusChange>,
     },
 }
 

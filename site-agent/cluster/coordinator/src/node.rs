@@ -30,7 +30,7 @@ use crate::replica::{Replica, RingQuorumState};
 use agent::UnconfirmedResult;
 use plan::FencingPolicyState;
 use requests::PendingPush;
-use running_fencings::RunningFencing;
+use running_fencings::{LocalFencing, RunningFencing};
 
 #[derive(Debug)]
 pub struct NodeStartupState {
@@ -108,8 +108,8 @@ pub struct Node {
     fencing_policy: FencingPolicyState,
     /// Keyed by call id.
     running_fencings: BTreeMap<u64, RunningFencing>,
-    /// When to send the next heartbeat for each fencing that this node executes, by call id.
-    fencing_heartbeat_deadlines: BTreeMap<u64, Duration>,
+    /// The fencings that this node executes, by call id.
+    local_fencings: BTreeMap<u64, LocalFencing>,
     tie: tie::TieState,
     ring_timing: tierce_ring::Timing,
     last_message_tag: u64,
@@ -154,7 +154,7 @@ impl Node {
             unconfirmed_results: Vec::new(),
             fencing_policy: FencingPolicyState::new(stored.node_list, stored.vote_rules),
             running_fencings: BTreeMap::new(),
-            fencing_heartbeat_deadlines: BTreeMap::new(),
+            local_fencings: BTreeMap::new(),
             tie: tie::TieState::default(),
             default_cluster_name: stored.cluster_name,
             dampening_deadlines: BTreeMap::new(),
@@ -209,7 +209,7 @@ impl Node {
         let deferrals = self.operations_awaiting_lease.iter().map(|deferred| deferred.abandon_at);
         let controller = controller.into_iter().chain(self.next_dampening_deadline());
         let controller = controller.chain(self.next_inherited_fencing_expiry());
-        let controller = controller.chain(self.fencing_heartbeat_deadlines.values().copied());
+        let controller = controller.chain(self.local_fencings.values().map(|f| f.heartbeat_at));
         controller.chain(timed).chain(pull).chain(deferrals).min()
     }
 
@@ -228,7 +228,7 @@ impl Node {
                 );
             }
             Input::CommandFinished { call, succeeded } => {
-                self.fencing_heartbeat_deadlines.remove(&call);
+                self.local_fencings.remove(&call);
                 match self.running_operations.remove(&call) {
                     // The operation was cancelled before it started. The history must not show it
                     // as pending forever.

@@ -4,8 +4,11 @@
 //! order. A node that is new, or comes from another partition, waits for a snapshot. Messages that
 //! arrive meanwhile are buffered, and applied on top of that snapshot.
 
+use std::collections::BTreeSet;
+
 use tierce_cib::patch::{ApplyError, apply};
 use tierce_cib::version::{ChangeScope, Version};
+use tierce_cib::views::orphans::configured_primitive_ids;
 use tierce_cib::xml::{Document, Element, ParseError};
 use tierce_scheduler::history::{self, NodePresence, StatusChange};
 
@@ -40,6 +43,9 @@ pub(crate) struct Replica {
     stamp: ReplicaStamp,
     /// The messages delivered while the node waits for a snapshot. `None` if it is not waiting.
     messages_awaiting_snapshot: Option<Vec<DeliveredMessage>>,
+    /// The primitives that a patch has added, and whose history has not been erased since. Where
+    /// one of them lacks a history, the cluster has not started it.
+    pub(crate) resources_with_complete_history: BTreeSet<String>,
 }
 
 /// A message and the state of the ring at its delivery. That state is stored because it may have
@@ -63,6 +69,7 @@ impl Replica {
             agent_state,
             stamp: ReplicaStamp::default(),
             messages_awaiting_snapshot: None,
+            resources_with_complete_history: BTreeSet::new(),
         };
         let [admin_epoch, epoch, status_version] = replica.cib_version();
         let last_quorate_ring = replica.agent_state.journal.head.last_quorate_ring;
@@ -154,6 +161,8 @@ impl Replica {
     ) -> Result<Vec<DeliveredMessage>, ReplicaError> {
         let (text, agent_state): (String, ReplicatedAgentState) = postcard::from_bytes(bytes)?;
         self.cib = Document::parse(text)?;
+        // This node may have missed a cleanup.
+        self.resources_with_complete_history.clear();
         self.agent_state = agent_state;
         self.stamp = stamp;
         Ok(self.messages_awaiting_snapshot.take().unwrap_or_default())
@@ -163,6 +172,17 @@ impl Replica {
     pub(crate) fn apply_status_changes(&mut self, changes: &[StatusChange], ring: RingQuorumState) {
         if changes.is_empty() {
             return;
+        }
+        for change in changes {
+            if let StatusChange::DeleteHistory { rsc, .. }
+            | StatusChange::ClearFailures { rsc, .. }
+            | StatusChange::DeleteHistoryAfterStop { rsc, .. } = change
+            {
+                self.resources_with_complete_history
+                    .remove(rsc.split(':').next().unwrap_or_default());
+            } else if matches!(change, StatusChange::ResetJoiningNode { .. }) {
+                self.resources_with_complete_history.clear();
+            }
         }
         if changes.iter().any(|change| matches!(change, StatusChange::FencingHistoryEntry(_))) {
             // Skip duplicates, because several nodes may resubmit the same fencing.
@@ -206,7 +226,15 @@ impl Replica {
         ring: RingQuorumState,
     ) -> Result<(), ReplicaError> {
         let patch = Document::parse(patch)?;
-        self.cib = apply(&self.cib, &patch)?;
+        let patched = apply(&self.cib, &patch)?;
+        let before = configured_primitive_ids(&self.cib);
+        let complete = std::mem::take(&mut self.resources_with_complete_history);
+        self.resources_with_complete_history = configured_primitive_ids(&patched)
+            .into_iter()
+            .filter(|id| !before.contains(*id) || complete.contains(*id))
+            .map(str::to_owned)
+            .collect();
+        self.cib = patched;
         self.update_stamp(ring);
         Ok(())
     }

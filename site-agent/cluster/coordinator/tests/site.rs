@@ -427,9 +427,9 @@ fn resource_cannot_be_deleted_between_a_cleanup_and_its_probe() {
     let changes = vec![StatusChange::DeleteHistory { node: node.clone(), rsc, instance }];
     site.send_node_input(0, Input::UpdateStatus { request_id: 1, changes });
     let refusal = ChangeError::DeletesUnprobedResource { resource: "r1".to_owned(), node };
-    for (request_id, force, expected) in [(2, false, Err(refusal)), (3, true, Ok(()))] {
+    for (request_id, expected) in [(2, Err(refusal)), (3, Ok(()))] {
         let cib = Box::new(Document::parse(cib_xml(3, 0)).unwrap());
-        site.send_node_input(0, Input::Push { request_id, cib, force });
+        site.send_node_input(0, Input::Push { request_id, cib, force: true });
         site.run_for(2_000);
         assert_eq!(site.responses_by_request_id[&request_id], expected);
     }

@@ -11,6 +11,7 @@ mod in_flight;
 mod local_agent;
 mod members;
 mod operations;
+mod orphans;
 mod outcome;
 mod protection;
 mod requests;
@@ -271,7 +272,8 @@ impl NodeTask {
                     &self.settings.nodes,
                 );
                 self.ring_view = Some(view.clone());
-                Input::ViewChanged(view)
+                self.node.step(read_clock(), Input::ViewChanged(view));
+                return self.restore_orphan_histories();
             }
             Event::Refused { tag, reason } => match self.message_tags_by_transport_tag.remove(&tag)
             {
@@ -381,6 +383,7 @@ impl NodeTask {
                 self.acknowledge_journal_writes();
             }
             Effect::CancelOperations => self.cancel_monitors_and_pending_starts(),
+            Effect::ForgetResource(rsc) => self.forget_stopped_orphan(&rsc),
             Effect::RoleChanged(role) => tracing::info!(role = role.as_str(), "node role changed"),
             Effect::Alarm(text) => self.raise_alarm(text),
         }
@@ -406,6 +409,7 @@ impl NodeTask {
         self.running_resources.ticket_requirements = None;
         self.reconciler_units_stale = true;
         self.stray_search.schedule_now();
+        self.restore_orphan_histories();
         self.schedule_cib_write();
     }
 

@@ -4,6 +4,8 @@
 //! `StatusChange`. Applying the same changes in the same order gives identical bytes on every node.
 //! The simulator records its results the same way.
 
+mod orphans;
+
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +15,8 @@ use tierce_cib::xml::{Document, NodeId};
 
 use crate::action::Task;
 use crate::dampening::{self, DampenedValue};
+pub use orphans::GuardedOrphan;
+use orphans::delete_history;
 
 /// Older entries are dropped from the status.
 const MAX_FENCING_HISTORY_ENTRIES: usize = 64;
@@ -181,6 +185,13 @@ pub enum StatusChange {
     ResetJoiningNode {
         node: String,
     },
+    /// Has no effect if the resource is configured, or has a history on that node.
+    RestoreOrphan(Box<GuardedOrphan>),
+    /// Like `DeleteHistoryAfterStop`, on an operator's word. The node's guard forgets it too.
+    ConfirmOrphanStop {
+        node: String,
+        rsc: String,
+    },
 }
 
 /// Caches element lookups, by node name, during one `apply_status_changes` call.
@@ -212,7 +223,7 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
             }
             StatusChange::Fenced { node } => reset_node_state(doc, status, &mut index, node),
             StatusChange::ResetJoiningNode { node } => {
-                reset_joining_node(doc, status, &mut index, node);
+                orphans::reset_joining_node(doc, status, &mut index, node);
             }
             StatusChange::FencingHistoryEntry(attributes) => {
                 append_fencing_history(doc, status, attributes);
@@ -227,14 +238,12 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
             StatusChange::DeleteHistory { node, rsc, instance }
             | StatusChange::DeleteHistoryAfterStop { node, rsc, instance } => {
                 let has_stopped = matches!(change, StatusChange::DeleteHistoryAfterStop { .. });
-                if let Some(found) =
-                    find_resource_history(doc, status, &mut index, node, (rsc, instance))
-                    && (has_stopped || !is_ticket_orphan(doc.element(found)))
-                {
-                    doc.remove(found);
-                    index.resource_histories.retain(|_, r| *r != found);
-                }
+                delete_history(doc, status, &mut index, node, (rsc, instance), has_stopped);
             }
+            StatusChange::ConfirmOrphanStop { node, rsc } => {
+                delete_history(doc, status, &mut index, node, (rsc, rsc), true);
+            }
+            StatusChange::RestoreOrphan(orphan) => orphan.restore(doc, status, &mut index),
             StatusChange::Cancelled { node, rsc, task, interval_ms } => {
                 if let Some(entry) =
                     find_resource_history(doc, status, &mut index, node, (rsc, rsc))
@@ -638,26 +647,6 @@ fn remove_operation(doc: &mut Document, entry: NodeId, task: &str, interval_ms: 
     let old: Vec<NodeId> = old.map(tierce_cib::xml::Element::node_id).collect();
     for o in old {
         doc.remove(o);
-    }
-}
-
-fn reset_joining_node(
-    doc: &mut Document,
-    status: NodeId,
-    index: &mut StatusElementCache,
-    node: &str,
-) {
-    let state = ensure_node_state(doc, status, index, node);
-    let mut orphans = Document::new("lrm_resources");
-    let list = orphans.root().node_id();
-    for history in doc.element(state).descendants().filter(|e| is_ticket_orphan(*e)) {
-        orphans.insert_copy(list, None, history);
-    }
-    reset_node_state(doc, status, index, node);
-    if orphans.root().child("lrm_resource").is_some() {
-        let (id, lrm) = (configured_node_id(doc, node), doc.append_element(state, "lrm"));
-        doc.set_attr(lrm, "id", &id);
-        doc.insert_copy(lrm, None, orphans.root());
     }
 }
 

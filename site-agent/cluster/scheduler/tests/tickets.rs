@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use tierce_cib::time::Moment;
 use tierce_cib::views::orphans::annotate_orphans;
 use tierce_cib::xml::Document;
-use tierce_scheduler::history::{NodePresence, StatusChange, apply_status_changes};
+use tierce_scheduler::history::{GuardedOrphan, NodePresence, StatusChange, apply_status_changes};
 use tierce_scheduler::simulate::{self, SimulationRequest};
 use tierce_scheduler::{Job, JobKind, Plan, PreparedCluster, ReleasePlan, Step, Task, schedule};
 use tierce_tests::scheduler_cases;
@@ -241,6 +241,26 @@ fn release_waits_for_orphans_on_a_node_that_has_rejoined() {
     let plan = schedule(&mut doc, fixed_time()).unwrap();
     assert_eq!(Vec::from_iter(plan.active_orphans_on("n1")), ["a", "b"]);
     assert!(plan.has_active_orphan("T"));
+}
+
+#[test]
+fn release_waits_for_an_orphan_that_only_its_guard_remembers() {
+    let mut doc = cib_after_deletion(&SiteFixture::new());
+    let status_loss = [NodePresence::Left, NodePresence::Member]
+        .map(|presence| StatusChange::NodePresence { node: "n1".into(), presence });
+    apply_status_changes(&mut doc, &status_loss);
+    let orphan = GuardedOrphan {
+        node: "n1".into(),
+        rsc: "a".into(),
+        agent: "ocf:pacemaker:Dummy".into(),
+        tickets: vec!["T".into()],
+        stop_timeout: std::time::Duration::from_secs(70),
+        timestamp: 1,
+    };
+    apply_status_changes(&mut doc, &[StatusChange::RestoreOrphan(Box::new(orphan))]);
+    let plan = schedule(&mut doc, fixed_time()).unwrap();
+    assert_eq!(release_step_descriptions(&plan.steps(), &plan.release_plan("T")), ["stop a on n1"]);
+    assert_eq!(plan.orphan_stop_timeout("T").as_secs(), 70);
 }
 
 #[test]

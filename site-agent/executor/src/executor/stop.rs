@@ -74,6 +74,34 @@ impl TicketLeases<'_> {
 }
 
 impl Executor {
+    /// Takes an operator's word as the proof of a stop, and removes the resource from the guard.
+    /// Returns `false` instead if its cgroup may have processes, or its record is unreadable.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is invalid, or the egress rule or the registry cannot be updated.
+    pub fn forget_stopped_resource(&self, id: &str) -> crate::Result<bool> {
+        let records = self.record_store();
+        let (Ok(start), Ok(promotion)) = (records.get(id, false), records.get(id, true)) else {
+            return Ok(false);
+        };
+        let Some(record) = start.or(promotion) else { return Ok(true) };
+        let spec = record.to_spec()?;
+        let membership = RegistryMembership::new(self.settings(), &spec);
+        if let Some(member) = membership.load_registry_entry() {
+            if let Some(cgroup) = &member.cgroup {
+                if cgroup.is_populated().unwrap_or(true) {
+                    return Ok(false);
+                }
+                cgroup.close_connections(Duration::ZERO)?;
+            }
+            membership.withdraw(false)?;
+        }
+        records.remove(id, true);
+        records.remove(id, false);
+        Ok(true)
+    }
+
     /// After its own stop, the guard kills the ticket's leftover processes, which can include this
     /// stop's action. That is no failure of the resource, so the stop is repeated once.
     pub(super) async fn stop_with_proof(

@@ -3,11 +3,12 @@
 //! The deletion also removes the resource's ticket constraints, but a release must still wait for
 //! its stop. So its `lrm_resource` elements keep its tickets and its stop timeout.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::teardown::{TIMEOUT_NODE_ATTRIBUTE_PREFIX, configured_stop_timeouts};
 use super::ticket_deps::ticket_dependencies;
-use crate::xml::{Document, Element};
+use crate::xml::{Document, Element, NodeId};
 
 /// Ticket names, separated by spaces.
 const TICKETS_ATTRIBUTE: &str = "tierce-tickets";
@@ -57,11 +58,27 @@ pub fn annotate_orphans(old: &Document, new: &mut Document) {
         new.remove_attr(history, STOP_TIMEOUT_ATTRIBUTE);
     }
     for (history, tickets, timeout) in deleted {
-        new.set_attr(history, TICKETS_ATTRIBUTE, &tickets);
-        if let Some(timeout) = timeout {
-            new.set_attr(history, STOP_TIMEOUT_ATTRIBUTE, &timeout.as_millis().to_string());
-        }
+        annotate_orphan(new, history, &tickets, timeout);
     }
+}
+
+/// `history` is an `lrm_resource` element. Spaces separate the names in `tickets`.
+pub fn annotate_orphan(
+    doc: &mut Document,
+    history: NodeId,
+    tickets: &str,
+    stop_timeout: Option<Duration>,
+) {
+    doc.set_attr(history, TICKETS_ATTRIBUTE, tickets);
+    if let Some(timeout) = stop_timeout {
+        doc.set_attr(history, STOP_TIMEOUT_ATTRIBUTE, &timeout.as_millis().to_string());
+    }
+}
+
+pub fn configured_primitive_ids(doc: &Document) -> BTreeSet<&str> {
+    let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
+    let elements = resources.into_iter().flat_map(Element::descendants);
+    elements.filter(|e| e.name() == "primitive").filter_map(Element::id).collect()
 }
 
 fn unit_stop_timeout(node_state: Element<'_>, id: &str) -> Option<Duration> {

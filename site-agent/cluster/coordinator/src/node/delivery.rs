@@ -46,7 +46,7 @@ impl Node {
                 ));
             }
         };
-        self.track_fencings(clock.monotonic, delivery.sender, &message);
+        self.track_fencings(clock, delivery.sender, &message);
         let ring = self.ring_quorum_state();
         let is_safe = ring.is_quorate && !delivery.is_transitional;
         let received = DeliveredMessage {
@@ -283,6 +283,13 @@ impl Node {
         is_controller_write: bool,
     ) {
         self.deactivate_agent_if_its_node_is_down(changes);
+        for change in changes {
+            if let StatusChange::ConfirmOrphanStop { node, rsc } = change
+                && *node == self.name
+            {
+                self.pending_effects.push_back(Effect::ForgetResource(rsc.clone()));
+            }
+        }
         for ticket in self.apply_status_and_find_lost_tickets(changes, ring) {
             self.step_controller(clock, controller::Input::TicketLost { ticket });
         }

@@ -18,6 +18,7 @@ use tierce_scheduler::{JobKind, schedule};
 const TERMINATE_ATTRIBUTE: &str = "terminate";
 
 use super::Node;
+use super::running_fencings::LocalFencing;
 use crate::cluster_name;
 use crate::fencing_policy::{
     FencingContext, WithheldFencing, WithholdReason, select_fencings_to_withhold,
@@ -390,8 +391,6 @@ impl Node {
         let reason = self.fencing_policy.fencing_reasons_by_node.get(&node).cloned();
         let reason = reason.unwrap_or_else(|| "required by the scheduler".to_owned());
         if action != "on" {
-            self.fencing_heartbeat_deadlines
-                .insert(call, clock.monotonic + FENCING_HEARTBEAT_INTERVAL);
             let attributes = [
                 ("call", call.to_string()),
                 ("node", node.clone()),
@@ -402,10 +401,10 @@ impl Node {
                 ("reason", reason.clone()),
             ];
             let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).into();
-            self.submit_to_ring(
-                &Message::Status(vec![StatusChange::FencingHistoryEntry(attributes)]),
-                Guarantee::Agreed,
-            );
+            let history_entry = StatusChange::FencingHistoryEntry(attributes);
+            self.submit_to_ring(&Message::Status(vec![history_entry.clone()]), Guarantee::Agreed);
+            let heartbeat_at = clock.monotonic + FENCING_HEARTBEAT_INTERVAL;
+            self.local_fencings.insert(call, LocalFencing { history_entry, heartbeat_at });
         }
         self.pending_effects.push_back(Effect::Fence { call, node, action, reason });
     }

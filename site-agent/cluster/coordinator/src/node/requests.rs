@@ -68,13 +68,21 @@ impl Node {
     }
 
     /// A release finds a deleted resource only by its history, which is missing between a cleanup
-    /// and the next probe. A forced push skips this check, so that it can undo a mistake at once.
-    fn reject_unprobed_deletions(&self, new: &Document, now: Moment) -> Result<(), ChangeError> {
+    /// and the next probe. A forced push may still delete a new resource, to undo a mistake.
+    fn reject_unprobed_deletions(
+        &self,
+        new: &Document,
+        now: Moment,
+        force: bool,
+    ) -> Result<(), ChangeError> {
         let mut tickets = self.releasing_tickets();
         tickets.extend(self.terms_by_granted_ticket.keys().cloned());
         let kept = ticket_dependencies(new);
         let mut deleted = ticket_dependencies(self.replica.cib());
         deleted.retain(|id, _| !kept.contains_key(*id));
+        if force {
+            deleted.retain(|id, _| !self.replica.resources_with_complete_history.contains(*id));
+        }
         if tickets.is_empty() || deleted.is_empty() {
             return Ok(());
         }
@@ -115,7 +123,9 @@ impl Node {
             .require_cib_and_quorum()
             .and_then(|()| reject_blocking_consequences(consequences.unwrap_or_default()))
             .and_then(|()| {
-                changed.as_ref().map_or(Ok(()), |new| self.reject_unprobed_deletions(new, now))
+                changed
+                    .as_ref()
+                    .map_or(Ok(()), |new| self.reject_unprobed_deletions(new, now, false))
             })
         {
             return self.respond(request_id, Err(error));
@@ -155,13 +165,11 @@ impl Node {
         let version = Version::from_element(live.root())
             .map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         let epochs = (version.admin_epoch, version.epoch);
+        self.reject_unprobed_deletions(&push.new_cib, clock.wall, push.force)?;
         if push.force {
             reject_blocking_consequences(find_newly_unsupported(live, &push.new_cib).collect())?;
-        } else {
-            self.reject_unprobed_deletions(&push.new_cib, clock.wall)?;
-            if push.epochs_at_consequence_check != Some(epochs) {
-                reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
-            }
+        } else if push.epochs_at_consequence_check != Some(epochs) {
+            reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
         }
         let mut new = with_replaced_configuration(live, &push.new_cib, &self.effective_node_list());
         version.bumped(ChangeScope::Configuration).write_to(&mut new);

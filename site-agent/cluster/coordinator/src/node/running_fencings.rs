@@ -24,6 +24,12 @@ pub(super) struct RunningFencing {
     is_inherited: bool,
 }
 
+#[derive(Debug)]
+pub(super) struct LocalFencing {
+    pub(super) history_entry: StatusChange,
+    pub(super) heartbeat_at: Duration,
+}
+
 fn entry_attribute<'a>(change: &'a StatusChange, name: &str) -> Option<&'a str> {
     let StatusChange::FencingHistoryEntry(attributes) = change else { return None };
     attributes.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
@@ -38,16 +44,18 @@ fn is_pending_entry(change: &StatusChange) -> bool {
 }
 
 impl Node {
-    pub(super) fn track_fencings(&mut self, now: Duration, sender: NodeId, message: &Message) {
+    pub(super) fn track_fencings(
+        &mut self,
+        clock: ClockReading,
+        sender: NodeId,
+        message: &Message,
+    ) {
+        let now = clock.monotonic;
         if let Message::CommandResult { call, .. } = message {
             return self.end_fencings(now, |entry| entry_call_id(entry) == Some(*call));
         }
-        // An unknown fencing is ignored. After a split of two nodes, each may be fencing the other,
-        // and avoiding both would stop the service.
-        if let Message::FencingHeartbeat { call } = message
-            && let Some(fencing) = self.running_fencings.get_mut(call)
-        {
-            fencing.expires_at = now + RUNNING_FENCING_TIMEOUT;
+        if let Message::FencingHeartbeat { call, history_entry } = message {
+            return self.handle_fencing_heartbeat(clock, *call, history_entry);
         }
         let Message::Status(changes) = message else { return };
         for change in changes {
@@ -66,6 +74,26 @@ impl Node {
         }
     }
 
+    fn handle_fencing_heartbeat(&mut self, clock: ClockReading, call: u64, entry: &StatusChange) {
+        let expires_at = clock.monotonic + RUNNING_FENCING_TIMEOUT;
+        if let Some(fencing) = self.running_fencings.get_mut(&call) {
+            fencing.expires_at = expires_at;
+            return;
+        }
+        // After a split of two nodes, each may be fencing the other, and avoiding both would stop
+        // the service.
+        let mut spared = self.member_names();
+        for running in self.running_fencings.values().map(|f| &f.history_entry).chain([entry]) {
+            spared.retain(|_, name| entry_attribute(running, "node") != Some(name.as_str()));
+        }
+        if !spared.is_empty() {
+            let (history_entry, is_inherited) = (entry.clone(), self.controller.is_some());
+            self.running_fencings
+                .insert(call, RunningFencing { history_entry, expires_at, is_inherited });
+            self.request_replan(clock, "an earlier coordinator is still fencing".to_owned());
+        }
+    }
+
     fn end_fencings(&mut self, now: Duration, has_ended: impl Fn(&StatusChange) -> bool) {
         // The ring needs this long to notice that the target has just lost its power.
         let noticed_at = now + self.ring_timing.max_reformation_time();
@@ -78,17 +106,28 @@ impl Node {
     }
 
     pub(super) fn send_fencing_heartbeats(&mut self, now: Duration) {
-        for (call, due_at) in self.fencing_heartbeat_deadlines.clone() {
-            if due_at <= now {
-                self.fencing_heartbeat_deadlines.insert(call, now + FENCING_HEARTBEAT_INTERVAL);
-                self.submit_to_ring(&Message::FencingHeartbeat { call }, Guarantee::Agreed);
+        let mut heartbeats = Vec::new();
+        for (call, fencing) in &mut self.local_fencings {
+            if fencing.heartbeat_at <= now {
+                fencing.heartbeat_at = now + FENCING_HEARTBEAT_INTERVAL;
+                let history_entry = Box::new(fencing.history_entry.clone());
+                heartbeats.push(Message::FencingHeartbeat { call: *call, history_entry });
             }
+        }
+        for heartbeat in heartbeats {
+            self.submit_to_ring(&heartbeat, Guarantee::Agreed);
         }
     }
 
-    /// Tells joining nodes about the running fencings. The replicas skip the repeated entries.
+    /// Tells a new ring about the running fencings. The replicas skip the repeated entries.
     pub(super) fn announce_running_fencings(&mut self, now: Duration) {
-        if self.controller.is_none() || self.joining_node_ids.is_empty() {
+        if self.controller.is_none() {
+            for fencing in self.local_fencings.values_mut() {
+                fencing.heartbeat_at = now;
+            }
+            return;
+        }
+        if self.joining_node_ids.is_empty() {
             return;
         }
         // A fencing that has ended expires before this time.

@@ -343,6 +343,22 @@ fn new_coordinator_avoids_and_marks_the_target_throughout_a_long_fencing() {
 }
 
 #[test]
+fn new_coordinator_learns_of_a_running_fencing_from_its_executor() {
+    let (mut site, former, target) = site_with_slow_fencing(false, 60_000);
+    site.unfenceable_machines.insert(former);
+    site.set_partitioned(&[former], true);
+    for machine in (0..3).filter(|machine| *machine != former) {
+        site.power_off(machine);
+        site.power_on(machine);
+    }
+    site.run_for(8_000);
+    site.set_partitioned(&[former], false);
+    site.run_for(10_000);
+    assert_ne!(site.coordinator(), Some(former));
+    assert!(!resource_hosts(&site).contains(&target), "{:#?}", site.log);
+}
+
+#[test]
 fn target_of_running_fencing_is_used_once_the_former_coordinator_is_fenced() {
     let (mut site, former, target) = site_with_slow_fencing(false, 40_000);
     site.power_off(former);

@@ -563,6 +563,7 @@ impl SimSite {
                     }
                     Effect::Respond { request_id: IGNORED_REQUEST_ID, .. }
                     | Effect::CancelOperations
+                    | Effect::ForgetResource(_)
                     | Effect::RoleChanged(_) => {}
                     Effect::Respond { request_id: number, result } => {
                         let message = format!("change {number} by {}: {result:?}", node_name(i));

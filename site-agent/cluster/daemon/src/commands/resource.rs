@@ -248,7 +248,7 @@ fn confirm_orphan_stop(cib: &Document, id: &str, node: Option<&str>) -> Option<C
             let (node, rsc) = (name.to_owned(), rsc.to_owned());
             changes.extend([
                 StatusChange::ClearFailures { node: node.clone(), rsc: rsc.clone(), op: None },
-                StatusChange::DeleteHistoryAfterStop { node, instance: rsc.clone(), rsc },
+                StatusChange::ConfirmOrphanStop { node, rsc },
             ]);
         }
     }

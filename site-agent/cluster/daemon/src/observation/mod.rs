@@ -62,6 +62,9 @@ pub struct SiteObservation {
     pub operation_results: BTreeSet<operations::FinishedOperation>,
     /// Pacemaker's name for this node.
     pub local_node: Option<String>,
+    /// Pacemaker starts nothing at all, whatever the resources and constraints say.
+    #[serde(skip)]
+    pub is_out_of_service: bool,
 }
 
 #[derive(Debug, thiserror::Error)]

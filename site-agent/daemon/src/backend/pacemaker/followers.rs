@@ -215,7 +215,7 @@ mod tests {
             node: "n2".into(),
             active_tickets: vec!["web".into()],
             guard_error: Some("no guard".into()),
-            idle_tickets: Vec::new(),
+            idle_tickets: vec!["db".into()],
         };
         let remaining_override = Some(Duration::from_secs(3));
         let tickets = vec![LeasedTicket { id: 1, name: "web".into(), term: 2, remaining_override }];

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tierce_api::finding::Finding;
 use tierce_cluster::control::HeldLease;
 use tierce_cluster::view::FencingView;
 use tierce_config::{Config, SiteKind};
@@ -141,7 +142,7 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     }
 
     /// Called after `observe_site` has failed. Returns `None` if the site can still take tickets.
-    fn not_ready_reason(&self, _error: &BackendError) -> Option<String> {
+    fn not_ready_finding(&self, _error: &BackendError) -> Option<Finding> {
         None
     }
 
@@ -161,10 +162,10 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Called after `observe_site` has failed. Returns true if the ticket should run, but each node
-    /// confirms that it is idle.
-    fn is_down_on_all_nodes(&self, _ticket: &str) -> bool {
-        false
+    /// Called after `observe_site` has failed. Returns a finding if the ticket should run, but each
+    /// node confirms that it is idle.
+    fn stopped_cluster_finding(&self, _ticket: &str) -> Option<Finding> {
+        None
     }
 
     /// Applies the backend's part of a reloaded configuration, or refuses the reload. `active`

@@ -70,19 +70,17 @@ impl SiteMonitor {
     }
 
     pub(super) fn not_ready_reason(&self) -> Option<String> {
-        self.backend.not_ready_reason(self.poll_error.as_ref()?)
+        Some(self.backend.not_ready_finding(self.poll_error.as_ref()?)?.text)
     }
 
     fn lasting_poll_error_finding(&self) -> Option<Finding> {
         let is_lasting = self.poll_started_at.since(self.polls_failing_since?) >= POLL_ERROR_GRACE;
-        let text = self.not_ready_reason().filter(|_| is_lasting)?;
-        Some(Finding::site_fault(text, remedy!("systemctl start pacemaker")))
+        self.backend.not_ready_finding(self.poll_error.as_ref()?).filter(|_| is_lasting)
     }
 
     fn stopped_cluster_finding(&self, ticket: &str) -> Option<Finding> {
-        let Finding { remedy, .. } = self.lasting_poll_error_finding()?;
-        let text = "Pacemaker is stopped, and no node runs the service";
-        self.backend.is_down_on_all_nodes(ticket).then(|| Finding::not_running(text, remedy))
+        self.lasting_poll_error_finding()?;
+        self.backend.stopped_cluster_finding(ticket)
     }
 
     /// Explains why the cluster does not start the service of a held ticket. Ignores an observation
@@ -92,8 +90,10 @@ impl SiteMonitor {
         settings: &TicketSettings,
         last_action_at: HolderTime,
     ) -> Option<Finding> {
-        if let Some(finding) = self.stopped_cluster_finding(&settings.name) {
-            return Some(finding);
+        // The last observation of a cluster that has shut down in maintenance shows its services as
+        // stopped, although they still run.
+        if self.not_ready_reason().is_some() {
+            return self.stopped_cluster_finding(&settings.name);
         }
         let state = self
             .observation
@@ -244,7 +244,7 @@ impl SiteMonitor {
         self.observation.tickets.get(ticket).map(|state| state.stop_timeout).unwrap_or_default()
     }
 
-    /// Returns a reason to refuse a grant: no node could promote the data, or no Pacemaker resource
+    /// Returns a reason to refuse a grant: no node could promote the data, or no cluster resource
     /// depends on the ticket or would start.
     pub(super) fn grant_refusal_reason(&self, settings: &TicketSettings) -> Option<String> {
         let ticket = &settings.name;
@@ -260,15 +260,16 @@ impl SiteMonitor {
             return None;
         }
         let mut unfit = self.observation.findings.iter().filter(|f| f.cause == Cause::StandbyUnfit);
-        if let Some(Finding { text, remedy, .. }) =
-            unfit.find(|f| f.ticket.as_ref() == Some(ticket))
+        // Other findings are only predictions. They refuse a planned move, but not a failover.
+        if self.observation.is_out_of_service
+            && let Some(Finding { text, remedy, .. }) =
+                unfit.find(|f| f.ticket.as_ref() == Some(ticket))
         {
             return Some(format!("{text}; {remedy}"));
         }
         let state = self.observation.tickets.get(ticket)?;
-        let reason = || {
-            format!("no resource of this Pacemaker depends on it: add an rsc_ticket for {ticket}")
-        };
+        let reason =
+            || format!("no resource of this cluster depends on it: add an rsc_ticket for {ticket}");
         (!state.has_dependents).then(reason)
     }
 
@@ -445,7 +446,7 @@ impl RunnerTask {
         result: Result<(), BackendError>,
     ) {
         let message = format!(
-            "the ticket was granted in Pacemaker by hand; that grant was revoked and started \
+            "the ticket was granted in the cluster by hand; that grant was revoked and started \
              nothing; use `{}` to grant it to this site",
             Verb::TicketsGrant
         );

@@ -19,7 +19,8 @@ use tierce_cluster::findings::online_nodes_not_in_standby_or_maintenance;
 use tierce_cluster::observation::tickets::{
     ServiceState, compute_plan_and_service_states, online_nodes, ticket_dependents,
 };
-use tierce_remedy::remedy;
+use tierce_remedy::{Remedy, remedy};
+use tierce_scheduler::history::{self, StatusChange};
 use tierce_scheduler::{StopOperation, schedule};
 
 use crate::backend::{BackendError, ResourceActivity};
@@ -117,28 +118,86 @@ fn constraint_matches(
 pub(super) fn takeover_findings(
     doc: &Document,
     states: &BTreeMap<String, ServiceState>,
+    now: Moment,
 ) -> Vec<Finding> {
+    let ungranted = states.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
+    let tickets: Vec<String> = ungranted.map(|(ticket, _)| ticket.clone()).collect();
+    if tickets.is_empty() {
+        return Vec::new();
+    }
+    let Some((reason, remedy)) = out_of_service_reason(doc) else {
+        return simulated_takeover_findings(doc, &tickets, now);
+    };
+    tickets.iter().map(|ticket| unfit_finding(ticket, reason, remedy.clone())).collect()
+}
+
+pub(super) fn out_of_service_reason(doc: &Document) -> Option<(&'static str, Remedy)> {
     let is_in_maintenance = is_true(
         ClusterOptions::from_document(doc, &IdIndex::new(doc), &RuleContext::default())
             .get("maintenance-mode"),
     );
-    let (reason, remedy) = if is_in_maintenance {
-        ("Pacemaker is in maintenance", remedy!("pcs property set maintenance-mode=false"))
+    if is_in_maintenance {
+        Some(("Pacemaker is in maintenance", remedy!("pcs property set maintenance-mode=false")))
     } else if online_nodes_not_in_standby_or_maintenance(doc).is_empty() {
-        (
+        Some((
             "each node is down, on standby or in maintenance",
             remedy!("pcs node unstandby NODE, or: pcs node unmaintenance NODE"),
-        )
+        ))
     } else {
+        None
+    }
+}
+
+fn unfit_finding(ticket: &str, reason: &str, remedy: Remedy) -> Finding {
+    let text = format!("a takeover of {ticket} would start nothing: {reason}");
+    let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy);
+    Finding { ticket: Some(ticket.to_owned()), ..finding }
+}
+
+/// Plans as if `tickets` were granted, and allowed on each node.
+///
+/// Old failures and missing promotion scores cause no finding, because a grant can change them.
+fn simulated_takeover_findings(doc: &Document, tickets: &[String], now: Moment) -> Vec<Finding> {
+    let mut granted = doc.clone();
+    let locations = granted.root().descendants().filter(|e| e.name() == "rsc_location");
+    let own = locations.filter(|e| e.id().is_some_and(|id| id.starts_with(CONSTRAINT_ID_PREFIX)));
+    for constraint in own.map(Element::node_id).collect::<Vec<_>>() {
+        granted.remove(constraint);
+    }
+    for ticket in tickets {
+        let changes = [("granted", "true"), ("standby", "false")].map(|(attribute, value)| {
+            StatusChange::TicketAttribute {
+                ticket: ticket.clone(),
+                attribute: attribute.to_owned(),
+                value: Some(value.to_owned()),
+            }
+        });
+        history::apply_status_changes(&mut granted, &changes);
+    }
+    let Ok((plan, states)) = compute_plan_and_service_states(&mut granted, tickets, now) else {
         return Vec::new();
     };
-    let ungranted = states.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
-    let findings = ungranted.map(|(ticket, _)| {
-        let text = format!("a takeover of {ticket} would start nothing: {reason}");
-        let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy.clone());
-        Finding { ticket: Some(ticket.clone()), ..finding }
-    });
-    findings.collect()
+    let mut findings = Vec::new();
+    for (ticket, state) in states {
+        let may_run = ticket_dependents(doc, &ticket).into_iter().any(|(resource, _)| {
+            let ids = plan.primitive_ids(resource);
+            let mut primitives = ids.iter().filter_map(|id| plan.explain(id));
+            // The plan knows no tag or template by its id.
+            ids.is_empty() || primitives.any(|p| p.managed && p.next_role != "Stopped")
+        });
+        if !may_run
+            && state.active_resources.is_empty()
+            && state.failed_resources.is_empty()
+            && let Some(cause) = state.missing_resource_finding.or(state.idle_finding)
+            // Tickets can compete for a node, and a failover may bring only this one.
+            && (tickets.len() == 1
+                || !simulated_takeover_findings(doc, std::slice::from_ref(&ticket), now).is_empty())
+        {
+            let remedy = remedy!("pcs status; then: pcs resource enable, manage or clear RESOURCE");
+            findings.push(unfit_finding(&ticket, &cause.text, remedy));
+        }
+    }
+    findings
 }
 
 /// Returns each ticket's state, and the operations that stop its dependents on `node`.
@@ -483,7 +542,7 @@ mod tests {
         let count = |text: &str| {
             let mut doc = Document::parse(text.to_owned()).unwrap();
             let states = BTreeMap::from([("t".to_owned(), service_state(&mut doc))]);
-            takeover_findings(&doc, &states).len()
+            takeover_findings(&doc, &states, Moment::from_epoch_seconds(9, 0).unwrap()).len()
         };
         for (end, name, expected) in [
             ("</cluster_p", "maintenance-mode", 1),
@@ -496,6 +555,26 @@ mod tests {
             assert_eq!(count(&held), 0, "{name}");
             assert_eq!(count(&held.replace(r#"granted="true""#, "")), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn banned_disabled_or_unmanaged_resource_makes_a_target_unfit() {
+        let guard = constraint_xml("tierce-guard-t-web", "web", None, "tierce-t");
+        let count = |constraint: &str, meta: &str, attributes: &str| {
+            let status = node_status_xml(attributes, 7).replace(r#"granted="true""#, "");
+            let end = format!("><meta_attributes id='m'>{meta}</meta_attributes></primitive></res");
+            let doc = build_cib(&format!("{WEB_TICKET_CONSTRAINT}{guard}{constraint}"), &status);
+            let mut doc = Document::parse(doc.to_xml().replace("/></res", &end)).unwrap();
+            let states = BTreeMap::from([("t".to_owned(), service_state(&mut doc))]);
+            takeover_findings(&doc, &states, Moment::from_epoch_seconds(9, 0).unwrap()).len()
+        };
+        let pair = |name, value| format!("<nvpair id='x' name='{name}' value='{value}'/>");
+        let ban = "<rsc_location id='l' rsc='web' node='n1' score='-INFINITY'/>";
+        assert_eq!(count("", "", ""), 0);
+        assert_eq!(count("", "", &pair("fail-count-web#start_0", "INFINITY")), 0);
+        assert_eq!(count(ban, "", ""), 1);
+        assert_eq!(count("", &pair("target-role", "Stopped"), ""), 1);
+        assert_eq!(count("", &pair("is-managed", "false"), ""), 1);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tierce_executor::{Action, ActionContext, Executor, ManagedUnit, Settings, St
 use tierce_reconciler::{
     DropInRepairTarget, GateRepairTarget, ReconcileReport, Reconciler, RepairTarget,
 };
-use tierce_remedy::Tierce;
+use tierce_remedy::{Tierce, remedy};
 use tierce_scheduler::{PreparedCluster, StopOperation, schedule};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -52,6 +52,8 @@ struct DependentListing {
     records: Vec<ResourceRecord>,
     /// The ids of deleted resources that Pacemaker still has to stop on some node.
     orphans_awaiting_stop: BTreeSet<String>,
+    /// The agents of the configured resources that have no parameters.
+    agents_without_params: BTreeSet<String>,
     /// Why a resource is not contained, by resource id, as this node has published it in the node
     /// attributes that start with [`UNCONTAINED_RESOURCE_ATTR_PREFIX`].
     published_uncontained_reasons: BTreeMap<String, String>,
@@ -181,6 +183,7 @@ impl DependentResourceTracker {
             tickets: stops.keys().cloned().collect(),
             records: records.clone(),
             orphans_awaiting_stop,
+            agents_without_params: agents_without_params(doc),
             published_uncontained_reasons: reports,
         };
         self.listing.send_if_modified(|old| std::mem::replace(old, listing) != *old);
@@ -301,8 +304,8 @@ fn may_run_untracked(old: &ResourceRecord, current: &[ResourceRecord]) -> bool {
 }
 
 /// Recognises a renamed resource that has no record, because it no longer depends on a ticket.
-/// Ignores rules, templates and inherited parameters. Without parameters, only the id identifies a
-/// resource, so nothing matches.
+/// Ignores rules, templates and inherited parameters. Without parameters, the id may identify a
+/// resource, so nothing matches, and [`is_running_under_new_id`] decides.
 fn has_identical_primitive(doc: &Document, agent: &str, params: &BTreeMap<String, String>) -> bool {
     let own = params.iter().filter(|(name, _)| !is_pacemaker_param(name));
     let expected: BTreeSet<_> = own.map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -314,6 +317,44 @@ fn has_identical_primitive(doc: &Document, agent: &str, params: &BTreeMap<String
                 pairs.filter_map(|pair| pair.attr("name").zip(pair.attr("value"))).collect();
             parts.eq(agent.split(':')) && actual == expected
         })
+}
+
+fn agents_without_params(doc: &Document) -> BTreeSet<String> {
+    let mut agents = BTreeSet::new();
+    for primitive in doc.root().descendants().filter(|e| e.name() == "primitive") {
+        let has_params = std::iter::successors(Some(primitive), |e| e.parent())
+            .flat_map(|e| e.children_named("instance_attributes"))
+            .any(|set| set.attr("id-ref").is_some() || set.child("nvpair").is_some());
+        if !has_params {
+            let parts = ["class", "provider", "type"].into_iter().filter_map(|a| primitive.attr(a));
+            agents.insert(parts.collect::<Vec<_>>().join(":"));
+        }
+    }
+    agents
+}
+
+/// Recognises a renamed script without parameters. An agent that finds its service running under an
+/// unused id ignores ids, so all its resources without parameters are the same service.
+async fn is_running_under_new_id(
+    executor: &Executor,
+    old: &ResourceRecord,
+    agents_without_params: &BTreeSet<String>,
+) -> bool {
+    let has_params = old.params.keys().any(|name| !is_pacemaker_param(name));
+    if has_params || !agents_without_params.contains(&old.agent) {
+        return false;
+    }
+    let unused = ResourceRecord { id: "tierce-unused-id".to_owned(), ..old.clone() };
+    let Ok(spec) = unused.to_spec() else { return false };
+    let probe = ActionContext { is_probe: true, ..ActionContext::default() };
+    let outcome = executor.run(&spec, Action::Monitor, &probe).await;
+    executor.record_store().remove(&unused.id, false);
+    outcome.status.is_running()
+}
+
+/// A failed probe proves nothing, so it suffices only if the script was last known to be stopped.
+fn has_deleted_script_stopped(was_active: bool, probe: Status) -> bool {
+    probe == Status::NotRunning || !(was_active || probe.is_running())
 }
 
 fn is_pacemaker_param(name: &str) -> bool {
@@ -360,23 +401,26 @@ impl RepairTarget for UnitSupervisor {
     async fn reconcile(&mut self) -> ReconcileReport {
         let _ = timeout(SYSTEMD_UNIT_CHECK_INTERVAL, self.listing.changed()).await;
         let listing = self.listing.borrow_and_update().clone();
-        let fault = self.reconcile_units(listing).await.err().map(|error| {
-            Finding::site_fault(
-                format!("cannot contain the units of Pacemaker: {error}"),
-                Tierce::Doctor,
-            )
+        let unrepaired_faults = self.reconcile_units(listing).await.unwrap_or_else(|error| {
+            let text = format!("cannot contain the units of Pacemaker: {error}");
+            vec![Finding::site_fault(text, Tierce::Doctor)]
         });
-        ReconcileReport { repairs: Vec::new(), unrepaired_faults: fault.into_iter().collect() }
+        ReconcileReport { repairs: Vec::new(), unrepaired_faults }
     }
 }
 
 impl UnitSupervisor {
-    async fn reconcile_units(&self, listing: DependentListing) -> Result<(), BackendError> {
+    /// Returns a finding for each deleted script whose state is unknown.
+    async fn reconcile_units(
+        &self,
+        listing: DependentListing,
+    ) -> Result<Vec<Finding>, BackendError> {
         let DependentListing {
             tickets, records, published_uncontained_reasons: mut reports, ..
         } = listing;
+        let mut findings = Vec::new();
         if tickets.is_empty() {
-            return Ok(());
+            return Ok(findings);
         }
         let executor = self.dependent_tracker.executor()?;
         self.dependent_tracker.supervise_units(records.clone()).await?;
@@ -411,17 +455,29 @@ impl UnitSupervisor {
                 continue;
             }
             let outcome = executor.run(&old.to_spec()?, Action::Monitor, &probe).await;
-            let has_stopped = if is_unit {
+            let may_forget = if is_unit {
                 matches!(outcome.status, Status::NotRunning | Status::NotInstalled)
+            } else if outcome.status.is_running() {
+                let agents = &listing.agents_without_params;
+                Box::pin(is_running_under_new_id(executor, &old, agents)).await
             } else {
-                // A script is often deleted because it is broken, and must not block each release.
-                !outcome.timed_out && !outcome.status.is_running()
+                !outcome.timed_out && has_deleted_script_stopped(old.active, outcome.status)
             };
-            if has_stopped && is_obsolete() {
+            if !is_obsolete() {
+                continue;
+            }
+            if may_forget {
                 executor.record_store().remove(&old.id, old.promoted);
+            } else if !is_unit && !outcome.status.is_running() {
+                let node = old.params.get(NODE_NAME_PARAM).map_or("this node", String::as_str);
+                let path = executor.record_store().path(&old.id, old.promoted);
+                findings.push(Finding::site_fault(
+                    format!("the deleted resource {} may still run: its probe fails", old.id),
+                    remedy!("on {node}, stop it by hand, then: rm {}", path.display()),
+                ));
             }
         }
-        Ok(())
+        Ok(findings)
     }
 }
 
@@ -440,6 +496,24 @@ async fn update_uncontained_attribute(resource: &str, change: &[&str]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_probe_does_not_prove_the_stop_of_a_deleted_script() {
+        for status in [Status::Error, Status::NotConfigured, Status::FailedPromoted] {
+            assert!(!has_deleted_script_stopped(true, status));
+        }
+        assert!(has_deleted_script_stopped(true, Status::NotRunning));
+        assert!(has_deleted_script_stopped(false, Status::Error));
+    }
+
+    #[test]
+    fn inherited_parameters_count_as_parameters() {
+        let xml = "<cib><primitive id='a' class='ocf' provider='p' type='a'/><group id='g'>\
+            <instance_attributes id-ref='i'/><primitive id='b' class='ocf' provider='p' type='b'/>\
+            </group></cib>";
+        let agents = agents_without_params(&Document::parse(xml).unwrap());
+        assert_eq!(agents, BTreeSet::from(["ocf:p:a".to_owned()]));
+    }
 
     #[test]
     fn renamed_script_without_ticket_is_recognised_by_agent_and_parameters() {

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::cib::allow_attribute_name;
 use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};
+use super::observation::read_cluster_and_record_dependents;
 use super::{
-    BackendError, LocalStopListing, SiteObservation, local_stop_operations,
-    read_cluster_and_record_dependents, run_pacemaker_command,
+    BackendError, LocalStopListing, SiteObservation, local_stop_operations, run_pacemaker_command,
 };
 use crate::backend::limits::{CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT};
 use crate::processes;
@@ -139,7 +139,8 @@ pub(super) async fn stop_dependents(
                 || listed.iter().any(|new| new.id == old.id)
                 || configured_ids.contains(old.id.split(':').next().unwrap_or_default());
             if !is_known {
-                forgotten.push(ResourceRecord { active: false, ..old.clone() });
+                // A promotion stays active, or a missing agent would count as proof of its end.
+                forgotten.push(ResourceRecord { active: old.promoted, ..old.clone() });
             }
         }
         records.retain(|old| {

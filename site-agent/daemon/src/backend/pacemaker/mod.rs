@@ -8,12 +8,14 @@
 //!
 //! Reading order: `cib` (what Tierce adds to the CIB; no I/O), `local_node` (allows and stops
 //! dependents on this node), `dependents` (records them and binds their systemd units), `followers`
-//! (the leases of the other nodes), and this file (cluster-wide operations).
+//! (the leases of the other nodes), `observation` (the poll), and this file (cluster-wide
+//! operations).
 
 mod cib;
 mod dependents;
 pub(crate) mod followers;
 mod local_node;
+mod observation;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -23,17 +25,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
+use tierce_api::finding::Finding;
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_cluster::control::HeldLease;
-use tierce_cluster::findings::{self, ClusterManager};
-use tierce_cluster::inventory::resource_inventories_by_ticket;
-use tierce_cluster::observation::operations::{
-    keep_results_of_nodes_without_history, read_operation_results,
-};
-use tierce_cluster::observation::tickets::online_nodes;
 use tierce_config::Config;
-use tierce_remedy::Verb;
+use tierce_remedy::{Verb, remedy};
 use tierce_scheduler::{StopOperation, schedule};
 use tierce_sys::process::ProgramRunner;
 use tierce_trace::ReportArchive;
@@ -44,13 +41,14 @@ use local_node::StopDeadlines;
 
 use self::dependents::DependentResourceTracker;
 use self::followers::FollowerLeases;
+use self::observation::{SavedConfiguration, observe_and_repair_constraints, repair_constraints};
 use super::{
     AgentRole, BackendError, CorrectiveAction, DrainOutcome, ResourceActivity, ServiceState,
     SiteBackend, SiteObservation, UnusedTicketPolicy,
 };
 use crate::backend::limits::{
     CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT,
-    FOLLOWER_ALLOW_TICKET_TIMEOUT, UNIT_UNBIND_DELAY,
+    FOLLOWER_ALLOW_TICKET_TIMEOUT,
 };
 use crate::clock;
 
@@ -65,6 +63,8 @@ pub(super) struct PacemakerBackend {
     /// The other online nodes in the last observation. `None` before the first one.
     other_nodes: Mutex<Option<Vec<String>>>,
     idle_tickets: Mutex<Vec<String>>,
+    /// Until then, an unknown node may have a lease from the agent that ran before this one.
+    earlier_leases_end_at: Instant,
 }
 
 #[async_trait]
@@ -186,7 +186,10 @@ impl SiteBackend for PacemakerBackend {
             previous,
         )
         .await;
-        // Before the first observation, the records may be incomplete.
+        if observation.is_err() && self.follower_node_name().is_none() {
+            Box::pin(self.learn_nodes_without_pacemaker(tickets)).await;
+        }
+        // Until the node's name is known, the records may be incomplete.
         if self.follower_node_name().is_some() {
             let idle = local_node::find_idle_tickets(
                 &self.dependent_tracker,
@@ -216,6 +219,12 @@ impl SiteBackend for PacemakerBackend {
             if let Some(reason) = &state.failure_reason {
                 return Some(CorrectiveAction::GiveUp(reason.clone()));
             }
+            // A revocation by hand would have left the node attribute.
+            if !state.is_granted && !state.may_run_locally {
+                let note = "Pacemaker has lost the ticket, as it does when it restarts on all \
+                            nodes: it is granted again";
+                return Some(CorrectiveAction::Reprobe(Some(note.to_owned())));
+            }
             if !state.is_granted || state.is_standby {
                 return Some(CorrectiveAction::Reprobe(Some(format!(
                     "somebody has revoked the ticket in Pacemaker by hand: it is granted again; \
@@ -240,8 +249,9 @@ impl SiteBackend for PacemakerBackend {
         if self.is_active_agent() { UnusedTicketPolicy::Block } else { UnusedTicketPolicy::Ignore }
     }
 
-    fn not_ready_reason(&self, error: &BackendError) -> Option<String> {
-        Some(format!("Pacemaker does not answer: {error}"))
+    fn not_ready_finding(&self, error: &BackendError) -> Option<Finding> {
+        let text = format!("Pacemaker does not answer: {error}");
+        Some(Finding::site_fault(text, remedy!("systemctl start pacemaker")))
     }
 
     fn add_diagnostics(
@@ -267,10 +277,12 @@ impl SiteBackend for PacemakerBackend {
         self.idle_tickets.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn is_down_on_all_nodes(&self, ticket: &str) -> bool {
-        self.dependent_tracker.are_starts_permitted(ticket)
+    fn stopped_cluster_finding(&self, ticket: &str) -> Option<Finding> {
+        let is_down = self.dependent_tracker.are_starts_permitted(ticket)
             && self.locally_idle_tickets().iter().any(|idle| idle == ticket)
-            && self.are_other_nodes_idle(ticket)
+            && self.are_other_nodes_idle(ticket);
+        let text = "Pacemaker is stopped, and no node runs the service";
+        is_down.then(|| Finding::not_running(text, remedy!("systemctl start pacemaker")))
     }
 
     fn follower_node_name(&self) -> Option<String> {
@@ -286,7 +298,20 @@ impl PacemakerBackend {
             node_name: Mutex::default(),
             other_nodes: Mutex::default(),
             idle_tickets: Mutex::default(),
+            earlier_leases_end_at: Instant::now() + config.timing().promise,
         }
+    }
+
+    /// Stands in for the first observation, so that an agent that has started while Pacemaker is
+    /// stopped can confirm a stop. All configured nodes then count as online.
+    async fn learn_nodes_without_pacemaker(&self, tickets: &[String]) {
+        if Instant::now() < self.earlier_leases_end_at || local_node::is_pacemaker_running() {
+            return;
+        }
+        let saved = SavedConfiguration::read_if_records_suffice(&self.dependent_tracker, tickets);
+        let Some(saved) = saved.await else { return };
+        *self.other_nodes.lock().unwrap_or_else(PoisonError::into_inner) = Some(saved.other_nodes);
+        *self.node_name.lock().unwrap_or_else(PoisonError::into_inner) = Some(saved.local_node);
     }
 
     fn is_active_agent(&self) -> bool {
@@ -540,127 +565,6 @@ struct LocalStopListing {
     /// The ids of the deleted resources that Pacemaker knows to be active on this node.
     orphans: BTreeSet<String>,
     configured_ids: BTreeSet<String>,
-}
-
-/// Adds the constraints that keep these tickets' dependents on guarded nodes. Returns true if
-/// obsolete Tierce constraints were found, and deletes them if `prune` is set.
-///
-/// Retries, because a start and the periodic check may race to create the same constraint.
-async fn repair_constraints(
-    tickets: &[String],
-    prune: bool,
-    deadline: Instant,
-) -> Result<bool, BackendError> {
-    let mut last = Ok(false);
-    for _ in 0..3 {
-        last = try_repair_constraints(tickets, prune, deadline).await;
-        if last.is_ok() {
-            break;
-        }
-    }
-    last
-}
-
-async fn try_repair_constraints(
-    tickets: &[String],
-    prune: bool,
-    deadline: Instant,
-) -> Result<bool, BackendError> {
-    let tickets = tickets.to_vec();
-    let repairs =
-        with_cib(deadline, move |doc| Ok(cib::plan_constraint_repairs(doc, &tickets))).await?;
-    for repair in &repairs {
-        if prune || !repair.is_deletion() {
-            let args =
-                [repair.cibadmin_option, "--scope", "constraints", "--xml-text", &repair.xml];
-            run_pacemaker_command("cibadmin", &args, deadline).await?;
-        }
-    }
-    Ok(repairs.iter().any(cib::ConstraintRepair::is_deletion))
-}
-
-/// Returns `last` without any repair if the CIB version has not changed.
-async fn observe_and_repair_constraints(
-    dependents: &Arc<DependentResourceTracker>,
-    tickets: &[String],
-    is_active_agent: bool,
-    last: SiteObservation,
-) -> Result<SiteObservation, BackendError> {
-    let deadline = Instant::now() + CLUSTER_REQUEST_TIMEOUT * 5;
-    let version =
-        Some(run_pacemaker_command("cibadmin", &["--query", "--no-children"], deadline).await?);
-    if version == last.cib_version {
-        return Ok(last);
-    }
-    let has_leftovers = is_active_agent && repair_constraints(tickets, false, deadline).await?;
-    let mut observation =
-        read_cluster_and_record_dependents(dependents, tickets.to_vec(), deadline).await?;
-    if has_leftovers {
-        // Give the nodes time to unbind their units before the obsolete constraints are deleted.
-        // Pacemaker then starts those resources at once, and systemd would skip the start of a unit
-        // that is still bound to a ticket.
-        sleep(UNIT_UNBIND_DELAY).await;
-        repair_constraints(tickets, true, deadline + UNIT_UNBIND_DELAY).await?;
-    }
-    // The first observation is not logged, because its operations predate this agent.
-    if is_active_agent && last.local_node.is_some() {
-        log_cluster_changes(&last, &observation);
-    }
-    keep_results_of_nodes_without_history(
-        last.operation_results,
-        &mut observation.operation_results,
-    );
-    Ok(SiteObservation { cib_version: version, ..observation })
-}
-
-fn log_cluster_changes(previous: &SiteObservation, current: &SiteObservation) {
-    for node in previous.online_nodes.iter().filter(|node| !current.online_nodes.contains(node)) {
-        tracing::warn!(node, "node left the Pacemaker cluster");
-    }
-    for node in current.online_nodes.iter().filter(|node| !previous.online_nodes.contains(node)) {
-        tracing::info!(node, "node joined the Pacemaker cluster");
-    }
-    for result in current.operation_results.difference(&previous.operation_results) {
-        result.log();
-    }
-}
-
-async fn read_cluster_and_record_dependents(
-    dependents: &Arc<DependentResourceTracker>,
-    tickets: Vec<String>,
-    deadline: Instant,
-) -> Result<SiteObservation, BackendError> {
-    let (node, dependents) = (local_node_name(deadline).await?, dependents.clone());
-    let requested_at = Instant::now();
-    with_cib(deadline, move |doc| {
-        let online = online_nodes(doc);
-        let operation_results = read_operation_results(doc);
-        let mut cluster_findings =
-            findings::collect_findings(doc, ClusterManager::Pacemaker, &tickets);
-        let (states, stops) =
-            cib::ticket_states_and_stops(doc, &tickets, &node, current_moment()?)?
-                .into_iter()
-                .map(|(ticket, (state, stops))| ((ticket.clone(), state), (ticket, stops)))
-                .unzip();
-        cluster_findings.extend(cib::takeover_findings(doc, &states));
-        dependents.update_from_cib(doc, &node, &stops, requested_at)?;
-        Ok(SiteObservation {
-            tickets: states,
-            inventories: resource_inventories_by_ticket(doc, ClusterManager::Pacemaker),
-            findings: cluster_findings,
-            identifiers: findings::non_secret_identifiers(doc),
-            dns_resources: tierce_cluster::observation::dns::dns_resources_by_ticket(doc),
-            definitions: tierce_cluster::observation::definitions::resource_definitions_by_ticket(
-                doc,
-            )
-            .into(),
-            online_nodes: online,
-            operation_results,
-            local_node: Some(node),
-            ..SiteObservation::default()
-        })
-    })
-    .await
 }
 
 /// Reads the CIB and evaluates it on another thread, so that a slow scheduler run does not delay

@@ -68,7 +68,7 @@ pub(crate) async fn run_handler(
         return Err(HandlerError::Timeout(program.into(), timeout));
     };
     for program in programs? {
-        let (mut command, tag) = (Command::new(&program), TicketProcessTag::unique());
+        let (mut command, tag) = (Command::new(&program), TicketProcessTag::for_single_run());
         tag.apply_to_command(&mut command);
         let Ok(result) = timeout_at(deadline, run_program(command, arguments, &env)).await else {
             drop(spawn_blocking(move || tag.kill_processes()));
@@ -152,10 +152,19 @@ mod tests {
     #[tokio::test]
     async fn timeout_kills_children_in_other_process_groups() {
         let lock = tempfile::NamedTempFile::new().unwrap();
-        let script = format!("setsid -f flock {} sleep 60; sleep 60", lock.path().display());
+        let script = format!(
+            "setsid -f sh -c 'flock 1 && echo locked && exec sleep 60' >>{}; sleep 60",
+            lock.path().display()
+        );
         let argv = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
-        let result = run_handler(argv, BTreeMap::new(), Duration::from_millis(300)).await;
-        assert!(matches!(result, Err(HandlerError::Timeout(..))));
+        // A free lock proves the kill only if the child has held it.
+        let mut timeout = Duration::from_millis(300);
+        while lock.as_file().metadata().unwrap().len() == 0 {
+            assert!(timeout < Duration::from_secs(10), "the child never took the lock");
+            let result = run_handler(argv.clone(), BTreeMap::new(), timeout).await;
+            assert!(matches!(result, Err(HandlerError::Timeout(..))));
+            timeout *= 2;
+        }
         let is_unlocked = async || lock.as_file().try_lock().is_ok();
         wait_for_async("the children end", Duration::from_secs(20), is_unlocked).await;
     }

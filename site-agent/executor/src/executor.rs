@@ -184,13 +184,10 @@ impl Executor {
     pub fn outcome_proves_unusable(&self, spec: &ResourceSpec, outcome: &Outcome) -> bool {
         match outcome.status {
             _ if outcome.cancelled => false,
-            // A slow systemd makes a standby unfit, but starts nothing there. An init script can
-            // run without systemd.
+            // A slow systemd makes a standby unfit, but starts nothing there.
             _ if outcome.timed_out => {
                 self.0.settings.agent_unit_name(&spec.agent).is_some_and(|unit| {
-                    !self.0.settings.wraps_init_script(&spec.agent, &unit)
-                        && self.0.systemd.is_still_stopped(&unit)
-                        && !self.may_be_running(&spec.id)
+                    self.0.systemd.is_still_stopped(&unit) && !self.may_be_running(&spec.id)
                 })
             }
             Status::NotInstalled => true, // a resource that has run gets `Error` instead
@@ -440,16 +437,30 @@ impl Executor {
             // A slow systemd can use up the timeout, which must not fail a healthy service.
             let is_recurring_monitor = action == Action::Monitor && !context.is_probe;
             let minimum = if is_recurring_monitor { timeout / 4 } else { Duration::ZERO };
-            let timeout = timeout.saturating_sub(outcome.duration).max(minimum);
-            return verify_with_init_script(
+            let remaining = timeout.saturating_sub(outcome.duration).max(minimum);
+            let outcome = verify_with_init_script(
                 settings,
                 spec,
                 (action, outcome),
                 context,
-                timeout,
-                interrupted,
+                remaining,
+                interrupted.as_mut(),
             )
             .await;
+            // An init script can run without systemd, so only its status excuses a late probe.
+            let is_late_probe = context.is_probe && outcome.timed_out && !outcome.cancelled;
+            let is_stopped = if is_late_probe && self.0.systemd.is_still_stopped(&unit) {
+                let (direct, context) = without_systemd_redirect(settings, context);
+                let status =
+                    run_script(&direct, spec, Action::Monitor, &context, timeout / 4, interrupted);
+                Box::pin(status).await.status == Status::NotRunning
+            } else {
+                outcome.status == Status::NotRunning || action == Action::Stop && outcome.is_ok()
+            };
+            if !is_stopped {
+                self.0.systemd.lock_stopped_roots().remove(&unit);
+            }
+            return outcome;
         }
         outcome
     }

@@ -66,8 +66,8 @@ impl TicketProcessTag {
         Self(hash >> 2 | 1 << 62)
     }
 
-    /// Returns a tag for a single run of a program that belongs to no ticket.
-    pub fn unique() -> Self {
+    /// Returns a new tag at each call, for a program that belongs to no ticket.
+    pub fn for_single_run() -> Self {
         static RUN_COUNT: AtomicU64 = AtomicU64::new(0);
         let run = RUN_COUNT.fetch_add(1, Ordering::Relaxed);
         let now = tierce_sys::clock::boottime().as_nanos();

@@ -25,6 +25,8 @@ use super::processes::ServerMatcher;
 const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 /// At shutdown the agent hands the ticket over first, and systemd stops the server after that.
 const SHUTDOWN_ORDER: &str = "Before=tierce-resources.target";
+/// No target wants the server, so `systemctl isolate` would stop it.
+const IGNORE_ISOLATE: &str = "IgnoreOnIsolate=yes";
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(30);
 const LAUNCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Each question to systemd starts a process, so it comes only after this many polls.
@@ -70,7 +72,7 @@ impl Helper {
         let has_systemd = Placement::from_environment().is_some_and(|p| p.slice.is_some());
         match &self.profile.unit {
             Some(unit) if has_systemd && self.is_server_running()? => {
-                install_drop_in(unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n"))
+                install_drop_in(unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n"))
             }
             _ => Ok(()),
         }
@@ -92,7 +94,7 @@ impl Helper {
         }
         placement.prepare_cgroup()?;
         let drop_in = format!(
-            "[Unit]\n{SHUTDOWN_ORDER}\nStartLimitIntervalSec=0\n\
+            "[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\nStartLimitIntervalSec=0\n\
              [Service]\nSlice={slice}\nRestart=no\nOOMPolicy=continue\n{}\n",
             unit.overrides.join("\n")
         );
@@ -127,9 +129,14 @@ impl Helper {
         let mut command = Command::new("systemd-run");
         command.args(["--quiet", "--collect", "--setenv=PATH", "--description", &description]);
         command.args(["--unit", &unit, "--slice", slice, "--uid", &self.account.name]);
-        for property in
-            [SHUTDOWN_ORDER, &signal, "KillMode=mixed", "OOMPolicy=continue", "LimitNOFILE=65536"]
-        {
+        for property in [
+            SHUTDOWN_ORDER,
+            IGNORE_ISOLATE,
+            &signal,
+            "KillMode=mixed",
+            "OOMPolicy=continue",
+            "LimitNOFILE=65536",
+        ] {
             command.args(["-p", property]);
         }
         run_tool(command.arg("/bin/sh").args(arguments.iter().map(|a| a.replace('$', "$$"))))?;

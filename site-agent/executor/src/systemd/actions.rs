@@ -20,17 +20,23 @@ use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
 use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
-use crate::settings::Settings;
 use crate::spec::Action;
 
 /// Returns `None` if the action should go ahead. Stopping a missing unit succeeds unless the unit
 /// has left processes.
 pub(super) async fn missing_unit_outcome(
     manager: &ManagerProxy,
-    settings: &Settings,
+    cleanup: PendingStopCommands<'_>,
     unit: &Unit,
     action: Action,
 ) -> zbus::Result<Option<Outcome>> {
+    if action == Action::Stop
+        && let Err(error) = cleanup.defer_if_masked(unit)
+    {
+        let reason = format!("cannot record that {} needs its stop commands: {error}", unit.name);
+        return Ok(Some(Outcome::with_reason(Status::Error, reason)));
+    }
+    let settings = cleanup.settings;
     let has_unproven_stop =
         || has_cleanup_unit(&unit.name) || UncleanStopMarker::new(settings, &unit.name).is_set();
     let status = match action {
@@ -335,6 +341,7 @@ pub(super) async fn monitor_group(
         return Ok(Outcome::with_reason(Status::Error, reason));
     }
     if root.is_active() {
+        Box::pin(unload_failed_connections(manager, group, cleanup)).await?;
         let recorded_failure = recorded_failures(manager, group).await?.pop();
         // Ignore the failure markers under Pacemaker, because only a start by Tierce clears them.
         let recorded_failure = recorded_failure.filter(|_| !cleanup.settings.is_pacemaker_managed);
@@ -381,6 +388,38 @@ pub(super) async fn monitor_group(
         Some(reason) => Outcome::with_reason(Status::Error, reason),
         None => Outcome::with_reason(Status::NotRunning, summary),
     })
+}
+
+/// Lets systemd unload the `Accept=yes` instances whose failure has left nothing to undo. Clients
+/// could otherwise pile them up until the next stop.
+async fn unload_failed_connections(
+    manager: &ManagerProxy,
+    group: &UnitGroup,
+    cleanup: PendingStopCommands<'_>,
+) -> zbus::Result<()> {
+    // A backlog must not make the monitor time out.
+    const MAX_UNLOADS: usize = 100;
+    let mut unload_count = 0;
+    for member in &group.members {
+        if member.role != MemberRole::Connection || unload_count == MAX_UNLOADS {
+            continue;
+        }
+        let (mut unit, mut cleanup) = (member.unit.clone(), cleanup);
+        // Until somebody resets the failure, allow for an escape that a later instance reveals.
+        if unit.active_state() == "failed" && matches!(cleanup.containment, Containment::Assumed) {
+            cleanup.containment = Containment::Uncontained(UncontainedReason::Declared);
+        }
+        restore_failed_state(manager, &mut unit).await?;
+        if unit.active_state() == "failed"
+            && !cleanup.are_due(&unit).await
+            && leftover_effects_reason(manager, &unit, cleanup).await?.is_none()
+        {
+            manager.reset_failed(&unit.name).await?;
+            stop_failure_target(manager, &unit).await?;
+            unload_count += 1;
+        }
+    }
+    Ok(())
 }
 
 struct RecordedUnitFailure {

@@ -156,6 +156,23 @@ impl PendingStopCommands<'_> {
         })
     }
 
+    /// Makes the stop commands due if the root has ended and is masked. Such a unit has neither
+    /// stop commands nor a failure target, so even the state `inactive` proves nothing.
+    pub(super) fn defer_if_masked(self, root: &Unit) -> io::Result<()> {
+        // Under Pacemaker, an idle unit has a baseline too.
+        let has_run = || {
+            (!self.settings.is_pacemaker_managed || root.active_state() == "failed")
+                && baseline_path(self.root).exists()
+        };
+        let is_due = root.properties.load_state == "masked"
+            && root.unit_type() == "service"
+            && root.is_down()
+            && self.has_known_escape()
+            && has_run()
+            && !has_cleanup_unit(&root.name);
+        if is_due { defer_stop_commands(&root.name) } else { Ok(()) }
+    }
+
     fn has_known_escape(self) -> bool {
         matches!(
             self.containment,

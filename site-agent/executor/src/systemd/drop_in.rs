@@ -141,18 +141,19 @@ fn render_member_settings(
         "timer" => "[Timer]\nPersistent=no\n".to_owned(),
         _ => String::new(),
     };
-    let on_failure = (unit.is_worker_service() && *role != MemberRole::Connection)
-        .then(|| format!("OnFailure={}\n", failure_target_name("%n")));
+    let on_failure =
+        unit.is_worker_service().then(|| format!("OnFailure={}\n", failure_target_name("%n")));
     let section = on_failure.unwrap_or_default() + &section;
     // A release disables only the root and the members that start at boot. Disabling another member
     // would remove it from the group's own target.
     let disable = *role == MemberRole::Root || group.is_started_at_boot(unit);
     // Each unit gets its own instance of the lease check. With a shared one, a slow stop of any
-    // unit would delay the starts of all others. `CollectMode` keeps a failed stop visible.
+    // unit would delay the starts of all others. `CollectMode` keeps a failed stop visible. No
+    // target wants a disabled unit, so `systemctl isolate` would stop it.
     format!(
         "X-TierceDisable={disable}\nConditionPathExists={}\nRequires=tierce-lease@%n.service\n\
          After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET_UNIT}\nRefuseManualStart=no\n\
-         RefuseManualStop=no\nCollectMode=inactive\n{section}",
+         RefuseManualStop=no\nCollectMode=inactive\nIgnoreOnIsolate=yes\n{section}",
         permit::path(root).display()
     )
 }

@@ -5,11 +5,14 @@
 //! the units that only a member target pulls in. It never has system units or another resource's.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use super::cleanup::has_cleanup_unit;
+use super::drop_in::RUNTIME_UNIT_DIR;
 use super::manager::ManagerProxy;
 use super::permit;
+use super::unclean_stop::list_unproven_instances;
 use super::unit::{Unit, failure_target_name, is_system_unit_name, split_stem_and_type};
 
 /// The reason why a unit is in a group.
@@ -219,10 +222,16 @@ impl GroupDiscovery<'_> {
             let neighbours = self.load_units_eligible_for_group(&group, &names).await?;
             group.add_neighbours(&parent, neighbours);
             if parent.unit.exec.accept {
-                // A template has no properties, so load a dummy instance that never runs.
                 let prefix =
                     split_stem_and_type(&parent.unit.name).0.split('@').next().unwrap_or_default();
-                let names = [format!("{prefix}@tierce.service")].into();
+                // A reload makes the socket forget its instances, and `systemctl reset-failed`
+                // makes systemd unload them.
+                let pattern = format!("{prefix}@[0-9]*.service");
+                let mut names = Box::pin(self.manager.list_unit_names(&pattern)).await?;
+                let unproven = list_unproven_instances(Path::new(RUNTIME_UNIT_DIR), prefix);
+                names.extend(unproven.map_err(|e| zbus::Error::Failure(e.to_string()))?);
+                // A template has no properties, so load a dummy instance that never runs.
+                names.insert(format!("{prefix}@tierce.service"));
                 for unit in self.load_units_eligible_for_group(&group, &names).await? {
                     group.members.push(UnitGroupMember { unit, role: MemberRole::Connection });
                 }

@@ -35,6 +35,21 @@ struct JobInfo {
     _unit_path: OwnedObjectPath,
 }
 
+/// An entry in the reply to `ListUnitsByPatterns`. The field order is the D-Bus signature.
+#[derive(serde::Deserialize, Type)]
+struct UnitInfo {
+    name: String,
+    _description: String,
+    _load_state: String,
+    _active_state: String,
+    _sub_state: String,
+    _followed_unit: String,
+    _unit_path: OwnedObjectPath,
+    _job_id: u32,
+    _job_type: String,
+    _job_path: OwnedObjectPath,
+}
+
 /// An entry in the reply to `GetUnitProcesses`. The field order is the D-Bus signature.
 #[derive(serde::Deserialize, Type)]
 pub(super) struct ProcessInfo {
@@ -76,6 +91,13 @@ impl ManagerProxy {
             _ => ExecProperties::default(),
         };
         Ok(Unit { name: properties.id.clone(), properties, exec })
+    }
+
+    /// Names the units in systemd's memory that match the shell pattern, in any state.
+    pub(super) async fn list_unit_names(&self, pattern: &str) -> zbus::Result<BTreeSet<String>> {
+        let filter = (Vec::<String>::new(), vec![pattern.to_owned()]);
+        let units: Vec<UnitInfo> = self.0.call("ListUnitsByPatterns", &filter).await?;
+        Ok(units.into_iter().map(|unit| unit.name).collect())
     }
 
     /// Reports a reloading unit as "active". There is no timeout, so the caller must bound the

@@ -7,6 +7,7 @@
 //! | `actions` | starts, stops and monitors such a group |
 //! | `cleanup` | runs the stop commands that systemd has skipped |
 //! | `unclean_stop` | remembers a unit that has ended without them |
+//! | `liveness` | checks a unit while systemd does not answer |
 //! | `scopes` | follows the processes that leave through `su` or `systemd-run` |
 //! | `mounts` | finds the mounts that the units pull in |
 //! | `permit` | lets a resource's units start only under the lease (C6) |
@@ -22,6 +23,7 @@ mod cleanup;
 mod drop_in;
 mod escape;
 mod group;
+mod liveness;
 mod manager;
 mod mounts;
 mod permit;
@@ -61,6 +63,7 @@ use claims::{DropInClaims, ReconcileState};
 use cleanup::PendingStopCommands;
 use escape::HostSnapshot;
 use group::{GroupDiscovery, UnitGroup, UnitTimeouts};
+use liveness::{has_empty_cgroup, has_service_exited, is_unmounted};
 use manager::{ManagerProxy, dbus_error_to_outcome, is_transport_error};
 use scopes::ScopeOwnership;
 use unit::{Unit, split_stem_and_type};
@@ -202,6 +205,7 @@ impl SystemdClient {
             self.lock_start_baselines().remove(unit);
         }
         let was_stopped = self.lock_stopped_roots().remove(unit);
+        let is_first_start = action == Action::Start && !cleanup::baseline_path(unit).exists();
         let mut is_unreachable = false;
         // A package upgrade can restart systemd or D-Bus. That is not a failure of the unit, so
         // retry.
@@ -258,7 +262,8 @@ impl SystemdClient {
         {
             baseline.started_at = Instant::now();
         }
-        if action == Action::Stop && outcome.is_ok() {
+        let has_never_run = is_first_start && outcome.status == Status::NotInstalled;
+        if has_never_run || action == Action::Stop && outcome.is_ok() {
             let _ = std::fs::remove_file(cleanup::baseline_path(unit)); // absent if never started
         }
         if outcome.timed_out && (is_unreachable || is_hung) {
@@ -296,7 +301,7 @@ impl SystemdClient {
         let is_idle = |unit: &String| match split_stem_and_type(unit).1 {
             "service" => has_service_exited(unit),
             "slice" | "socket" | "timer" | "path" | "target" => true,
-            _ => false, // a `mount` by hand needs no permit
+            _ => is_unmounted(unit), // a `mount` by hand needs no permit
         };
         let claim = self.lock_claims().loaded_by_root.get(root).cloned();
         claim.is_some_and(|claim| claim.drop_ins.text_by_unit.keys().all(is_idle))
@@ -304,7 +309,7 @@ impl SystemdClient {
             && self.lock_stopped_roots().contains(root)
     }
 
-    fn lock_stopped_roots(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    pub(crate) fn lock_stopped_roots(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.stopped_roots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -373,8 +378,9 @@ impl SystemdClient {
                 format!("{unit} has exited, and starts again"),
             ));
         }
+        let cleanup = PendingStopCommands { settings, root: unit, containment };
         if let Some(outcome) =
-            actions::missing_unit_outcome(&manager, settings, &root, action).await?
+            actions::missing_unit_outcome(&manager, cleanup, &root, action).await?
         {
             return Ok(outcome);
         }
@@ -402,7 +408,6 @@ impl SystemdClient {
             UnitGroup::from_root(root)
         };
         self.lock_unit_timeouts().insert(unit.to_owned(), group.timeouts());
-        let cleanup = PendingStopCommands { settings, root: unit, containment };
         // Not only after a start by Tierce, because Pacemaker starts its units itself.
         if group.root().is_active() {
             unclean_stop::clear_markers(settings, &group);
@@ -726,19 +731,6 @@ impl SystemdClient {
         })??;
         Ok(current.insert(ManagerProxy::new(&connection).await?).clone())
     }
-}
-
-/// Checks systemd's invocation link on tmpfs, which works without D-Bus. A missing link does not
-/// prove a complete stop.
-fn has_service_exited(unit: &str) -> bool {
-    let link = format!("/run/systemd/units/invocation:{unit}");
-    split_stem_and_type(unit).1 == "service" && !Path::new(&link).is_symlink()
-}
-
-/// A systemd that hangs removes no invocation link, so only the kernel knows of an exit.
-fn has_empty_cgroup(membership: RegistryMembership<'_>) -> bool {
-    let cgroup = membership.load_registry_entry().and_then(|entry| entry.cgroup);
-    cgroup.is_some_and(|cgroup| matches!(cgroup.is_populated(), Ok(false)))
 }
 
 fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {

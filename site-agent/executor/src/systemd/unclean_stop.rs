@@ -5,14 +5,17 @@
 //! judged it. If effects may remain, that stop leaves a cleanup unit or a marker.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use nix::libc::CLD_KILLED;
 
 use super::actions::ignore_job_refusal;
 use super::group::UnitGroup;
 use super::manager::ManagerProxy;
-use super::unit::{Unit, failure_target_name, hex_escape_unit_name};
+use super::unit::{
+    Unit, failure_target_name, hex_escape_unit_name, hex_unescape_unit_name, split_stem_and_type,
+};
 use crate::settings::Settings;
 
 /// An empty file, which lasts until the unit starts again, its stop commands succeed, the operator
@@ -94,5 +97,41 @@ pub(super) fn clear_markers(settings: &Settings, group: &UnitGroup) {
         for name in unit.properties.consists_of.iter().chain([&unit.name]) {
             UncleanStopMarker::new(settings, name).clear();
         }
+    }
+}
+
+/// Names the instances of `template@.service` that have a marker or a cleanup unit in `dir`.
+pub(super) fn list_unproven_instances(dir: &Path, template: &str) -> io::Result<Vec<String>> {
+    let (prefix, mut units) = (format!("{template}@"), Vec::new());
+    for entry in fs::read_dir(dir)? {
+        let file = entry?.file_name();
+        let Some(name) = file.to_str().and_then(|f| f.strip_prefix("tierce-stop-")) else {
+            continue;
+        };
+        let unit = match split_stem_and_type(name) {
+            (escaped, "unclean") => hex_unescape_unit_name(escaped),
+            (_, "service") => Some(name.to_owned()),
+            _ => None,
+        };
+        units.extend(unit.filter(|unit| unit.starts_with(&prefix)));
+    }
+    Ok(units)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_are_found_by_marker_and_by_cleanup_unit() {
+        let dir = tempfile::tempdir().unwrap();
+        let instances = ["a_b@0-::1:80.service", "a_b@1-10.0.0.1:80.service"];
+        let marker = format!("{}.unclean", hex_escape_unit_name(instances[0]));
+        for name in [marker.as_str(), instances[1], "a_b.service", "a_bc@2.service"] {
+            File::create(dir.path().join(format!("tierce-stop-{name}"))).unwrap();
+        }
+        let mut found = list_unproven_instances(dir.path(), "a_b").unwrap();
+        found.sort();
+        assert_eq!(found, instances);
     }
 }

@@ -61,6 +61,18 @@ pub(super) fn hex_escape_unit_name(name: &str) -> String {
     name.chars().map(encode).collect()
 }
 
+/// The inverse of `hex_escape_unit_name`.
+pub(super) fn hex_unescape_unit_name(escaped: &str) -> Option<String> {
+    let mut parts = escaped.split('_');
+    let mut name = parts.next()?.to_owned();
+    for part in parts {
+        let (code, rest) = part.split_at_checked(2)?;
+        name.push(char::from(u8::from_str_radix(code, 16).ok()?));
+        name.push_str(rest);
+    }
+    Some(name)
+}
+
 /// Declares a reply to `GetAll`. A property that this systemd lacks gets its type's default.
 macro_rules! properties {
     ($name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty,)* }) => {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{SigSet, Signal};
 use tierce_cluster::commands::{CibEdit, submit_edit};
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_scheduler::{ResourceExplanation, schedule};
@@ -67,26 +68,31 @@ fn run_crm_resource(socket: &Path, id: &str, args: &[&str]) -> Result<String, Fa
     run_pacemaker_command(socket, "crm_resource", &[&["-r", id], args].concat())
 }
 
-pub(crate) fn restart_resource(socket: &Path, id: &str, timeout: Duration) -> Result<(), Failure> {
-    let active_before = count_active_or_fail(socket, id)?;
+/// Returns whether the resource has stopped in time. It has its old target role again either way.
+fn disable_until_stopped(socket: &Path, id: &str, timeout: Duration) -> Result<bool, Failure> {
+    let set_role = |role: &str| {
+        run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE_ATTRIBUTE, "-v", role])
+    };
     let role = run_crm_resource(socket, id, &["--meta", "-g", TARGET_ROLE_ATTRIBUTE]).ok();
-    eprintln!(
-        "{0} stops; if you interrupt this, type: {1}",
-        escape_controls(id),
-        Tierce::ClusterStart(&escape_controls(id))
-    );
-    run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE_ATTRIBUTE, "-v", "Stopped"])?;
+    set_role("Stopped")?;
     let stopped = wait_until_settled(socket, id, timeout, |primitives| {
         count_active_primitives(primitives) == 0
     });
     match role {
-        Some(role) => run_crm_resource(
-            socket,
-            id,
-            &["--meta", "-p", TARGET_ROLE_ATTRIBUTE, "-v", role.trim()],
-        )?,
+        Some(role) => set_role(role.trim())?,
         None => run_crm_resource(socket, id, &["--meta", "-d", TARGET_ROLE_ATTRIBUTE])?,
     };
+    stopped
+}
+
+pub(crate) fn restart_resource(socket: &Path, id: &str, timeout: Duration) -> Result<(), Failure> {
+    let active_before = count_active_or_fail(socket, id)?;
+    eprintln!("{} stops; Ctrl-C takes effect once it is enabled again", escape_controls(id));
+    // A dropped SSH session must not leave the resource disabled.
+    let signals = SigSet::from_iter([Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM]);
+    signals.thread_block().expect("the signal set is valid");
+    let stopped = disable_until_stopped(socket, id, timeout);
+    signals.thread_unblock().expect("the signal set is valid");
     let message = if !stopped? {
         "has not stopped"
     } else if !wait_until_settled(socket, id, timeout, |primitives| {

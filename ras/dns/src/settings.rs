@@ -21,7 +21,7 @@ pub struct Settings {
     pub verify_servers: Vec<SocketAddr>,
     /// The zone, for example `example.org.`
     pub zone: Name,
-    /// The service's name within the zone.
+    /// The service's name within the zone. It may be the apex.
     pub name: Name,
     /// The service's addresses at this site. An update requires at least one.
     pub addrs: Vec<IpAddr>,
@@ -83,7 +83,7 @@ impl Settings {
     /// # Errors
     ///
     /// Fails if there are no addresses, too many addresses or servers, the TTL exceeds
-    /// `i32::MAX`, the name is not below the zone or too long for a fence record, or the
+    /// `i32::MAX`, the name is outside the zone or too long for a fence record, or the
     /// Route 53 settings are invalid.
     pub fn validate(&self) -> Result<(), DnsError> {
         let invalid = |reason: String| Err(DnsError::InvalidInput { reason });
@@ -111,7 +111,7 @@ impl Settings {
     pub(crate) fn validated_names(&self) -> Result<ValidatedNames, DnsError> {
         let invalid = |reason: String| Err(DnsError::InvalidInput { reason });
         let (zone, name) = (canonical_name(&self.zone), canonical_name(&self.name));
-        if !zone.zone_of(&name) || zone == name {
+        if !zone.zone_of(&name) {
             return invalid(format!("{name} is not a name within {zone}"));
         }
         if self.verify_servers.len() > MAX_VERIFY_SERVERS {

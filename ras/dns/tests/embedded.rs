@@ -11,6 +11,7 @@ use crate::common::{
     dns_name, query_addresses, query_fence, race_four_sites, site_address, site_name,
     test_deadline, unsigned_update, with_tsig_key,
 };
+use hickory_proto::rr::rdata::{MX, TXT};
 use tierce_dns::{DnsError, DnsTerm, FenceRecord, RData, Record, RecordType, TsigKey, query};
 use tierce_servers::BindError;
 use tierce_servers::dns::{EmbeddedNameServer, NameServerHandle};
@@ -61,6 +62,29 @@ async fn first_update_creates_fence_and_addresses_and_next_replaces_them() {
             .unwrap();
     assert_eq!(ipv6_response.addresses(), ["2001:db8::1".parse::<IpAddr>().unwrap()]);
     assert_eq!(name_server.stats().updates_applied, 2);
+}
+
+#[tokio::test]
+async fn update_at_apex_replaces_only_addresses() {
+    let apex = dns_name("demo.test.");
+    let records = [
+        RData::MX(MX::new(10, dns_name("mail.demo.test."))),
+        RData::TXT(TXT::new(vec!["v=spf1 -all".to_owned()])),
+    ]
+    .map(|data| Record::from_rdata(apex.clone(), 60, data));
+    let name_server = EmbeddedNameServer::bind(loopback_addr(), &apex, &records).await.unwrap();
+    let server = name_server.handle().local_addr();
+    tokio::spawn(name_server.serve(std::future::pending()));
+    for mut update in [unsigned_update(server, 0, 7), unsigned_update(server, 1, 8)] {
+        update.name = dns_name("demo.test.");
+        update.apply(test_deadline()).await.unwrap();
+    }
+    let response = query(server, &apex, RecordType::A, test_deadline()).await.unwrap();
+    assert_eq!(response.addresses(), [site_address(1)]);
+    for kept in [RecordType::SOA, RecordType::NS, RecordType::MX, RecordType::TXT] {
+        let response = query(server, &apex, kept, test_deadline()).await.unwrap();
+        assert_eq!(response.records.len(), 1, "{kept}");
+    }
 }
 
 #[tokio::test]

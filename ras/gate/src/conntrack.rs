@@ -15,16 +15,19 @@ use crate::netlink::{
 };
 use crate::ruleset::IPPROTO_TCP;
 use nix::errno::Errno;
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 const CTNETLINK_SUBSYSTEM: u16 = 1 << 8;
 const IPCTNL_MSG_CT_GET: u16 = 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 2;
 const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
 /// This file exists only if connection tracking is available in the network namespace.
@@ -41,6 +44,7 @@ enum FlowEnd {
 /// The raw attributes by which the kernel identifies a tracked connection.
 struct ConntrackEntry {
     original_tuple: Vec<u8>,
+    reply_tuple: Vec<u8>,
     zone: Option<Vec<u8>>,
 }
 
@@ -49,6 +53,39 @@ impl ConntrackEntry {
         let protocol = find_attr(&self.original_tuple, CTA_TUPLE_PROTO);
         protocol.and_then(|protocol| find_attr(protocol, CTA_PROTO_NUM)) == Some(&[IPPROTO_TCP])
     }
+
+    /// `address` only selects the address family.
+    fn reply_endpoint(&self, address: IpAddr, end: FlowEnd) -> Option<SocketAddr> {
+        let tuple = &self.reply_tuple;
+        let ip = find_attr(find_attr(tuple, CTA_TUPLE_IP)?, address_attr_type(address, end))?;
+        let port = find_attr(find_attr(tuple, CTA_TUPLE_PROTO)?, CTA_PROTO_SRC_PORT + end as u16)?;
+        let ip = match address {
+            IpAddr::V4(_) => IpAddr::from(*ip.first_chunk::<4>()?),
+            IpAddr::V6(_) => IpAddr::from(*ip.first_chunk::<16>()?),
+        };
+        Some(SocketAddr::new(ip, u16::from_be_bytes(*port.first_chunk::<2>()?)))
+    }
+}
+
+/// Lists the TCP connections to `address` that NAT has led to another address, such as a
+/// container's. Each pair has the server's end and the client's end, as the server sees them.
+///
+/// # Errors
+///
+/// Fails under the same conditions as [`flush_conntrack`].
+pub fn list_translated_connections(
+    address: IpAddr,
+) -> Result<BTreeSet<(SocketAddr, SocketAddr)>, GateError> {
+    if !Path::new(CONNTRACK_COUNT_SYSCTL).exists() {
+        return Ok(BTreeSet::new());
+    }
+    let entries = list_entries(address, FlowEnd::Destination).map_err(error_from_errno)?;
+    let connections = entries.iter().filter_map(|entry| {
+        let server = entry.reply_endpoint(address, FlowEnd::Source)?;
+        let client = entry.reply_endpoint(address, FlowEnd::Destination)?;
+        (entry.is_tcp() && server.ip() != address).then_some((server, client))
+    });
+    Ok(connections.collect())
 }
 
 /// Deletes all tracked connections from and to a service address, and returns their number.
@@ -154,6 +191,7 @@ fn parse_matching_entry(body: &[u8], address: IpAddr, end: FlowEnd) -> Option<Co
     };
     is_match.then(|| ConntrackEntry {
         original_tuple: tuple.to_vec(),
+        reply_tuple: find_attr(body, CTA_TUPLE_REPLY).unwrap_or_default().to_vec(),
         zone: find_attr(body, CTA_ZONE).map(<[u8]>::to_vec),
     })
 }
@@ -166,7 +204,7 @@ fn delete_entries(
     let envelope_seq = socket.next_seq();
     let mut seq = envelope_seq;
     socket.request_buffer.clear();
-    for ConntrackEntry { original_tuple, zone } in entries {
+    for ConntrackEntry { original_tuple, zone, .. } in entries {
         seq = seq.wrapping_add(1);
         socket.request_buffer.start_message(
             CTNETLINK_SUBSYSTEM | IPCTNL_MSG_CT_DELETE,

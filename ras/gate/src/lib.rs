@@ -44,7 +44,7 @@ mod ruleset;
 pub mod vip;
 
 pub use clock::Deadline;
-pub use conntrack::{flush_conntrack, flush_conntrack_late};
+pub use conntrack::{flush_conntrack, flush_conntrack_late, list_translated_connections};
 pub use gate::{
     ExpiryTestReport, Gate, GateError, GateStatus, GuardedAddress, RenewalMethod, SelfTestReport,
     ShutPolicy,

@@ -84,6 +84,10 @@ impl ResourceAgent for GateAgent {
                 "{invalid} is not a valid service address; correct ip"
             )));
         }
+        if addresses.iter().any(|a| matches!(a, IpAddr::V6(ip) if ip.is_unicast_link_local())) {
+            let reason = "the gate would cut a link-local address off on every link; correct ip";
+            return Err(ActionError::not_configured(reason));
+        }
         let when_shut =
             if call.bool_param("reject")? { ShutPolicy::Reject } else { ShutPolicy::Drop };
         Ok(Self {

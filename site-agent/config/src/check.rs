@@ -572,6 +572,16 @@ mod tests {
     }
 
     #[test]
+    fn link_local_service_address_is_error() {
+        for (ip, is_refused) in [("fe80::1", true), ("fd00::1", false)] {
+            let text = format!("{VALID_TOML}\n[ticket.address]\nip = '{ip}'\ninterface = 'lan0'");
+            let config = toml::from_str::<Config>(&text).unwrap();
+            let errors = messages_at_level(&config, DiagnosticLevel::Error);
+            assert_eq!(errors.iter().any(|e| e.contains("link-local")), is_refused, "{errors:?}");
+        }
+    }
+
+    #[test]
     fn dns_name_outside_zone_is_error_and_insecure_key_is_warning() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("site.key");

@@ -475,6 +475,14 @@ impl ConfigChecker {
         }
         for address in &ticket.addresses {
             let key_location = format!("{location}, address");
+            // Gates and connection resets match an address without its interface.
+            if matches!(address.ip, std::net::IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+                self.report_error(
+                    &key_location,
+                    format!("{} is link-local: Tierce would cut it off on every link", address.ip),
+                    "use a global or unique local (fd00::/8) address",
+                );
+            }
             let max = if address.ip.is_ipv4() { 32 } else { 128 };
             if address.prefix_len.is_some_and(|p| p > max) {
                 self.report_error(

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tierce_containment::reset_connections_of_address;
-use tierce_gate::flush_conntrack_late;
+use tierce_containment::{reset_connections_in_all_namespaces, reset_connections_of_address};
+use tierce_gate::{flush_conntrack_late, list_translated_connections};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 #[derive(Default)]
@@ -31,17 +31,24 @@ impl ConnectionCleanupQueue {
         });
     }
 
-    /// A failure is only logged, because the tracked connections time out by themselves.
+    /// First resets the connections that NAT has led to a container. A failure is only logged,
+    /// because the tracked connections time out by themselves.
     pub(super) fn flush_conntrack(&mut self, ip: IpAddr) {
         let has_reopened = self.reopen_check(ip);
         self.enqueue(move || {
+            // Only the entries tell which sockets of a container belong to the address. If they
+            // cannot be listed, the flush fails too, and logs that.
+            let translated = list_translated_connections(ip).unwrap_or_default();
+            if let Err(reason) = reset_connections_in_all_namespaces(&translated, &has_reopened) {
+                tracing::warn!(%ip, %reason, "cannot reset connections; a stop may wait for them");
+            }
             if let Err(reason) = flush_conntrack_late(ip, has_reopened) {
                 tracing::warn!(%ip, %reason, "cannot flush tracked connections");
             }
         });
     }
 
-    fn reopen_check(&mut self, ip: IpAddr) -> impl Fn() -> bool + use<> {
+    fn reopen_check(&mut self, ip: IpAddr) -> impl Fn() -> bool + Sync + use<> {
         let has_reopened = Arc::clone(self.reopen_flags.entry(ip).or_default());
         move || has_reopened.load(Ordering::SeqCst)
     }

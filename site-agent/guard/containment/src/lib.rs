@@ -42,7 +42,7 @@ pub use process_sockets::{has_listener, shut_down_connections};
 pub use registration::GuardRegistration;
 pub use registry::{EnrolledResource, EnrollmentOutcome, Registry, RepairedItem};
 pub use replica::ReplicaContainment;
-pub use sock_diag::reset_connections_of_address;
+pub use sock_diag::{reset_connections_in_all_namespaces, reset_connections_of_address};
 pub use ticket::TicketDirectory;
 pub use tierce_enforcement::lease::Lease;
 

@@ -2,14 +2,18 @@
 //!
 //! The egress rule *stamps* each connection that sends under it with an entry in a BPF map. The
 //! stamp also identifies *orphans*, the connections that no process has open, even if their cgroup
-//! is gone. Only this process's network namespace is searched.
+//! is gone. Only this process's network namespace is searched for stamps.
 
-use std::fs::File;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::thread;
 use std::time::Duration;
 
+use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use crate::cgroup::poll_until;
@@ -36,7 +40,8 @@ struct TcpConnectionInfo {
     family: u8,
     /// `inet_diag_sockid`. Its cookie distinguishes a later connection with the same ports.
     socket_id: [u8; 48],
-    local_address: IpAddr,
+    local_address: SocketAddr,
+    peer_address: SocketAddr,
     may_send: bool,
     is_closing: bool,
     has_queued_data: bool,
@@ -120,12 +125,54 @@ pub fn reset_connections_of_address(
 ) -> io::Result<()> {
     let mut netlink = SockDiagClient::open()?;
     let connections = netlink.dump_connections(SENDING_STATES | FIN_WAIT2_STATE, &[], |c| {
-        c.local_address == address && (c.may_send || !c.is_orphan)
+        c.local_address.ip() == address && (c.may_send || !c.is_orphan)
     })?;
     if has_reopened() {
         return Ok(());
     }
     connections.iter().try_for_each(|connection| netlink.destroy_connection(connection))
+}
+
+/// Like [`reset_connections_of_address`], for the connections with these pairs of local and remote
+/// ends. Searches each network namespace that has a process.
+///
+/// # Errors
+///
+/// Also fails without `CAP_SYS_ADMIN`. Tries all namespaces, and returns the first error.
+pub fn reset_connections_in_all_namespaces(
+    endpoints: &BTreeSet<(SocketAddr, SocketAddr)>,
+    has_reopened: impl Fn() -> bool + Sync,
+) -> io::Result<()> {
+    if endpoints.is_empty() {
+        return Ok(());
+    }
+    let reset_in = |namespace: File| -> io::Result<()> {
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+        let mut netlink = SockDiagClient::open()?;
+        let connections = netlink.dump_connections(SENDING_STATES | FIN_WAIT2_STATE, &[], |c| {
+            endpoints.contains(&(c.local_address, c.peer_address)) && (c.may_send || !c.is_orphan)
+        })?;
+        if has_reopened() {
+            return Ok(());
+        }
+        connections.iter().try_for_each(|connection| netlink.destroy_connection(connection))
+    };
+    let reset_all = || -> io::Result<()> {
+        let (mut visited, mut result) = (BTreeSet::new(), io::Result::Ok(()));
+        for entry in fs::read_dir("/proc")?.flatten() {
+            if let Ok(namespace) = File::open(entry.path().join("ns/net"))
+                && visited.insert(namespace.metadata()?.ino())
+            {
+                result = result.and(reset_in(namespace));
+            }
+        }
+        result
+    };
+    // The caller's thread must keep its namespace.
+    thread::scope(|scope| -> io::Result<()> {
+        let result = thread::Builder::new().spawn_scoped(scope, reset_all)?.join();
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 struct SockDiagClient {
@@ -229,13 +276,18 @@ fn find_attribute(message: &[u8], kind: u16) -> Option<&[u8]> {
 fn parse_connection(message: &[u8]) -> Option<TcpConnectionInfo> {
     let [family, state] = bytes_at(message, 0)?;
     let is_closing = CLOSING_STATES & (1 << state) != 0;
+    let address_at = |ip_offset: usize, port_offset: usize| -> Option<SocketAddr> {
+        let ip = match i32::from(family) {
+            libc::AF_INET => IpAddr::from(bytes_at::<4>(message, ip_offset)?),
+            _ => Ipv6Addr::from(bytes_at::<16>(message, ip_offset)?).to_canonical(),
+        };
+        Some(SocketAddr::new(ip, u16::from_be_bytes(bytes_at(message, port_offset)?)))
+    };
     Some(TcpConnectionInfo {
         family,
         socket_id: bytes_at(message, 4)?,
-        local_address: match i32::from(family) {
-            libc::AF_INET => bytes_at::<4>(message, 8)?.into(),
-            _ => Ipv6Addr::from(bytes_at::<16>(message, 8)?).to_canonical(),
-        },
+        local_address: address_at(8, 4)?,
+        peer_address: address_at(24, 6)?,
         may_send: SENDING_STATES & (1 << state) != 0,
         is_closing,
         has_queued_data: u32::from_ne_bytes(bytes_at(message, 60)?) > u32::from(is_closing),
@@ -255,7 +307,7 @@ fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
 mod tests {
     use std::net::{Shutdown, TcpListener, TcpStream};
 
-    use nix::sched::{CloneFlags, unshare};
+    use nix::sched::unshare;
 
     use super::*;
 

@@ -231,7 +231,7 @@ impl AgentSnapshot {
             StoreHealth::Busy => (
                 Cause::Site,
                 "is busy: its server refuses clients or answers late",
-                remedy!("check its connections and its load; Tierce leaves it running"),
+                remedy!("check its log, its connections and its load; Tierce leaves it running"),
             ),
             _ if data.disputes.contains_key(copy) && report.position.is_some() => (
                 Cause::NoFailover,
@@ -279,7 +279,7 @@ impl AgentSnapshot {
     }
 
     /// Returns a finding if each running copy at `site` expects its promotion to fail.
-    pub(super) fn promotion_obstacle(&self, ticket: &Ticket, site: &MemberName) -> Option<Finding> {
+    pub(super) fn promotion_blocker(&self, ticket: &Ticket, site: &MemberName) -> Option<Finding> {
         let data = ticket.data.as_ref()?;
         let warnings = data.copies_at_sites([site]).into_iter().filter_map(|copy| {
             let report = self.current_copy_report(data, &copy)?;
@@ -328,6 +328,7 @@ impl AgentSnapshot {
                 let text = format!("commits of {name} wait for a standby that is not there");
                 let configured =
                     self.config.ticket(name.as_str()).and_then(|config| config.data.as_ref());
+                let (mut severity, mut finding_cause) = (Severity::Critical, Cause::NotRunning);
                 let next = if configured
                     .is_some_and(|data| data.when_alone == NoStandbyPolicy::Wait)
                 {
@@ -337,15 +338,16 @@ impl AgentSnapshot {
                     let cause = warning.map_or(error.clone(), |text| format!("{text}; {error}"));
                     remedy!("the primary cannot go on alone; repair it at {copy_name}: {cause}")
                 } else {
+                    // The ledger has dropped the standby (D6), so only one local step remains. Each
+                    // reboot of a standby passes through this state, and must not page anybody.
+                    if configured.is_some()
+                        && report.primary.as_ref().is_some_and(|lead| lead.synchronous.is_empty())
+                    {
+                        (severity, finding_cause) = (Severity::Degraded, Cause::NoFailover);
+                    }
                     remedy!("the primary goes on alone in a moment: {}", Tierce::StatusWatch)
                 };
-                return Some(ticket_finding(
-                    ticket,
-                    Severity::Critical,
-                    Cause::NotRunning,
-                    text,
-                    next,
-                ));
+                return Some(ticket_finding(ticket, severity, finding_cause, text, next));
             }
             _ if data.is_paused(copy_name) => {
                 return Some(paused_finding(ticket, copy_name, state));

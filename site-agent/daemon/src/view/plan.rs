@@ -248,14 +248,14 @@ impl AgentSnapshot {
                 }
             }
         };
-        let Some(text) = ineligible else { return self.handover_obstacle(ticket, to) };
+        let Some(text) = ineligible else { return self.handover_blocker(ticket, to) };
         let remedy = Tierce::TicketsShow(&ticket.name).into();
         Some(ticket_finding(ticket, Severity::Degraded, Cause::StandbyUnfit, text, remedy))
     }
 
     /// Returns a finding if the sites' reports show that the holder would not stop the service, or
     /// that `to` could not run it. A site that has reported nothing is no obstacle.
-    pub(crate) fn handover_obstacle(
+    pub(crate) fn handover_blocker(
         &self,
         ticket: &Ticket,
         to: Option<&MemberName>,
@@ -266,7 +266,7 @@ impl AgentSnapshot {
             return Some(unmanaged_resource_finding(from));
         }
         let to = to?;
-        if let Some(finding) = self.promotion_obstacle(ticket, to) {
+        if let Some(finding) = self.promotion_blocker(ticket, to) {
             return Some(finding);
         }
         let fault = self

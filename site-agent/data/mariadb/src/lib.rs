@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod engine_scan;
 mod primary;
 mod rejoin;
 mod session;
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tierce_driver_api::helper::FileChange;
-use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until};
+use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until, write_file};
 use tierce_driver_api::{
     Context as _, DetachOutcome, Driver, Error, HelperClient, Peer, Profile, Result, SavedData,
     ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
@@ -33,15 +34,17 @@ use tierce_driver_api::{
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation};
 use tokio::time::{Instant, sleep};
 
+use crate::engine_scan::EngineScan;
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
 use crate::standby::ReaderPolicy;
 use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
 
-/// While this file is missing, the server has not been promoted since the driver started it.
+/// Lists the process ids of the server that was promoted last.
 const PROMOTED_FILE: &str = "tierce.promoted";
 const LOG_RECORD_FILE: &str = "tierce.binlog";
+const ROW_CACHE_FILE: &str = "tierce.row";
 
 #[derive(Default)]
 struct CachedOptions {
@@ -54,6 +57,9 @@ struct CachedOptions {
 struct ServerProcess {
     socket_time: (i64, i64),
     row_cache: Rc<RefCell<CopyRowCache>>,
+    /// The text of `ROW_CACHE_FILE`, once it has been read.
+    saved_row: Option<String>,
+    engine_scan: EngineScan,
 }
 
 pub struct Mariadb {
@@ -84,7 +90,7 @@ impl Mariadb {
             "the server at {name} has another data directory"
         );
         if self.process.borrow().socket_time != socket_time {
-            self.process.replace(ServerProcess { socket_time, row_cache: Rc::default() });
+            self.process.replace(ServerProcess { socket_time, ..ServerProcess::default() });
         }
         session.row_cache = Rc::clone(&self.process.borrow().row_cache);
         Ok(session)
@@ -103,6 +109,31 @@ impl Mariadb {
         Ok(result)
     }
 
+    /// The server or the driver may have restarted between the load of a dump and the repair.
+    async fn restore_row_cache(&self) {
+        if self.process.borrow().saved_row.is_some() {
+            return;
+        }
+        let path = self.settings.directory.join(ROW_CACHE_FILE);
+        let text = blocking(move || Ok(fs::read_to_string(path)?)).await.unwrap_or_default();
+        let mut process = self.process.borrow_mut();
+        process.row_cache.borrow_mut().restore(&text);
+        process.saved_row = Some(text);
+    }
+
+    /// Also saves a mere change of the position, or an earlier dump could excuse a later rollback.
+    async fn save_row_cache(&self) -> Result<()> {
+        let text = self.process.borrow().row_cache.borrow().encode();
+        let has_changed = self.process.borrow().saved_row.as_ref().is_some_and(|old| *old != text);
+        if has_changed {
+            write_file(&self.settings.directory.join(ROW_CACHE_FILE), text.clone()).await?;
+            if let Some(saved_row) = &mut self.process.borrow_mut().saved_row {
+                *saved_row = text;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the record first, so that it is never newer than the log that it is compared with.
     async fn read_status(&self, session: &mut Session) -> Result<ServerStatus> {
         let path = self.settings.directory.join(LOG_RECORD_FILE);
@@ -111,6 +142,7 @@ impl Mariadb {
             text => LogRecord::parse(&text?).map(Some).context("the file is damaged"),
         });
         let log_record = log_record.await.context(LOG_RECORD_FILE)?;
+        self.restore_row_cache().await;
         let mut status = session.status().await?;
         let first_log = sibling(&status.log_basename, "000001");
         let log_created_at = blocking(move || {
@@ -152,6 +184,7 @@ impl Mariadb {
             }
         }
         let mut observation = status.to_observation(&self.spec.other_copies().collect::<Vec<_>>());
+        self.process.borrow().engine_scan.annotate(&mut observation);
         if observation.problem.is_none() {
             observation.problem = self.find_problem(session).await?;
         }
@@ -228,7 +261,7 @@ impl Driver for Mariadb {
                 format!("cannot read {}; for a new standby, create it empty", directory.display())
             })?;
             observation.role = entries.next().map_or(CopyRole::Empty, |_| CopyRole::Stopped);
-        } else if is_not_listening(&error) && !directory.join(PROMOTED_FILE).try_exists()? {
+        } else if is_not_listening(&error) && !self.may_be_promoted().await? {
             observation.role = CopyRole::Starting;
         } else {
             return Err(error);
@@ -268,7 +301,11 @@ impl Driver for Mariadb {
             let _ = self.with_session(async |_| Ok(())).await;
             session.run(&[RESTORE_DURABILITY]).await?;
             let status = self.read_status(session).await?;
-            self.record_new_domains(&status).await?;
+            if !status.is_read_only {
+                self.process.borrow_mut().engine_scan.start_if_due(&self.settings);
+            }
+            // A failed write must not prevent the repairs below.
+            let saved = self.record_domains(&status).await.and(self.save_row_cache().await);
             // After a restart, acknowledged commits may be only in the relay log. The copy cannot
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
@@ -288,7 +325,7 @@ impl Driver for Mariadb {
             if !status.is_read_only && !status.semi_sync.is_enabled {
                 self.renumber_reset_log(session, &status).await?;
             }
-            Ok(())
+            saved
         })
         .await
     }
@@ -345,6 +382,10 @@ impl Driver for Mariadb {
         loop {
             match self.with_session(async |session| self.end_writes(session, urgency).await).await {
                 Err(_) if !self.is_running().await? => return Ok(()),
+                // A start can take much longer than a demotion may.
+                Err(error) if is_not_listening(&error) && self.is_starting_read_only().await => {
+                    return Ok(());
+                }
                 Err(_) if Instant::now() + 2 * RETRY_INTERVAL < deadline => {
                     sleep(RETRY_INTERVAL).await;
                 }

@@ -3,6 +3,7 @@
 //! `read_only` does not stop the driver. So it writes only under the user lock `tierce`, and a
 //! demotion takes that lock first.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use tierce_driver_api::tools::{blocking, write_file};
@@ -44,7 +45,31 @@ pub(crate) async fn disable_semi_sync(session: &mut Session) -> Result<()> {
     session.kill_sessions(LOG_SENDERS).await.map(drop)
 }
 
+/// Takes the text of `PROMOTED_FILE`. An incomplete one may mean any process.
+pub(crate) fn may_list_any(marker: &str, pids: &[i32]) -> bool {
+    let may_match = |word: &str| word.parse::<i32>().ok().is_none_or(|pid| pids.contains(&pid));
+    marker.strip_suffix('\n').is_none_or(|line| line.split(' ').any(may_match))
+}
+
 impl Mariadb {
+    /// Returns false if no promotion has begun in the running server, whoever has started it.
+    pub(crate) async fn may_be_promoted(&self) -> Result<bool> {
+        let pids = self.helper.server_pids(&self.settings.directory).await?;
+        let marker = self.settings.directory.join(PROMOTED_FILE);
+        blocking(move || match std::fs::read_to_string(marker) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            text => Ok(may_list_any(&text?, &pids)),
+        })
+        .await
+    }
+
+    /// A missing socket file is no proof, because somebody may have deleted it.
+    pub(crate) async fn is_starting_read_only(&self) -> bool {
+        matches!(self.may_be_promoted().await, Ok(false))
+            && self.helper.runs_without_listener().await
+            && self.settings.read_options().await.is_ok_and(|next| next.boot_problem().is_none())
+    }
+
     /// Returns the condition of SQL that selects them.
     fn client_sessions(&self) -> String {
         format!(
@@ -63,13 +88,14 @@ impl Mariadb {
     }
 
     /// The server keeps no trace of a deleted domain, so only this record can reveal one.
-    pub(crate) async fn record_new_domains(&self, status: &ServerStatus) -> Result<()> {
+    pub(crate) async fn record_domains(&self, status: &ServerStatus) -> Result<()> {
         let created_at = status.log_created_at.unwrap_or(0);
-        let record =
-            status.log_record.unwrap_or_else(|| LogRecord { created_at, ..LogRecord::default() });
-        let extra_domain_count = status.logged.extra_domain_count();
-        if extra_domain_count > record.extra_domain_count {
-            self.write_log_record(LogRecord { extra_domain_count, ..record }).await?;
+        let mut record = status
+            .log_record
+            .clone()
+            .unwrap_or_else(|| LogRecord { created_at, ..LogRecord::default() });
+        if record.raise_min_sequences(status) {
+            self.write_log_record(record).await?;
         }
         Ok(())
     }
@@ -138,14 +164,18 @@ impl Mariadb {
         ensure!(!status.has_filter, FILTER_PROBLEM);
         if !self.renumber_reset_log(session, &status).await? {
             let created_at = status.log_created_at.unwrap_or(0);
-            let extra_domain_count = status.logged.extra_domain_count();
-            let record = LogRecord { created_at, extra_domain_count, ..LogRecord::default() };
-            if status.log_record != Some(record) {
+            let mut record = LogRecord { created_at, ..LogRecord::default() };
+            record.raise_min_sequences(&status);
+            if status.log_record.as_ref() != Some(&record) {
                 self.write_log_record(record).await?;
             }
         }
         let marker = self.settings.directory.join(PROMOTED_FILE);
-        blocking(move || Ok(std::fs::write(marker, "")?)).await?;
+        let pids = self.helper.server_pids(&self.settings.directory).await?;
+        let text = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ") + "\n";
+        // A full disk may still take an empty file, which stands for any process.
+        let write = move |text: &str| std::fs::write(&marker, text);
+        blocking(move || Ok(write(&text).or_else(|_| write(""))?)).await?;
         let position = status.position();
         if position.timeline != timeline {
             // A backup's locks would block the update.
@@ -228,7 +258,7 @@ impl Mariadb {
         status: &ServerStatus,
     ) -> Result<bool> {
         let Some(sequence) = status.offset_after_reset() else { return Ok(false) };
-        let record = status.log_record.unwrap_or_default();
+        let record = status.log_record.clone().unwrap_or_default();
         self.write_log_record(LogRecord { is_renumbering: true, ..record }).await?;
         let start = Gtid { domain: status.domain, server_id: status.server_id, sequence }.encode();
         // The server would also accept a standby that is exactly at its own old replica position.

@@ -89,7 +89,14 @@ impl Mariadb {
     /// Refuses a copy that would be inconsistent, or that would overwrite files of the old one.
     async fn check_seed<'a>(&self, peer: &'a Peer) -> Result<RemoteServer<'a>> {
         let source = RemoteServer::new(&peer.address, self.read_credentials().await?)?;
-        self.settings.check_layout(&self.settings.read_options().await?)?;
+        let options = self.settings.read_options().await?;
+        self.settings.check_layout(&options)?;
+        let domain = source.query("select @@global.gtid_domain_id").await?;
+        ensure!(
+            options.get("gtid_domain_id").unwrap_or("0") == domain.trim(),
+            "set gtid_domain_id = {} in its option file, as at the primary",
+            domain.trim()
+        );
         let problem = source.query(DUMP_PROBLEMS).await?;
         ensure!(problem.is_empty(), "the primary cannot be copied: {}", problem.trim());
         Ok(source)

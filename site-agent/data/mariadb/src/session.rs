@@ -46,6 +46,7 @@ const ER_CANT_CREATE_THREAD: u16 = 1135;
 const ER_NO_SUCH_TABLE: u16 = 1146;
 const ER_TOO_MANY_USER_CONNECTIONS: u16 = 1203;
 const ER_LOCK_WAIT_TIMEOUT: u16 = 1205;
+const ER_ERROR_WHEN_EXECUTING_COMMAND: u16 = 1220;
 const ER_STATEMENT_TIMEOUT: u16 = 1969;
 
 /// Returns a string literal of SQL.
@@ -193,11 +194,16 @@ impl Session {
         for log in logs.all("Log_name").iter().skip_while(|log| **log != cache.log_file) {
             let byte = if *log == cache.log_file { cache.log_byte } else { 0 };
             let query = format!("show binlog events in {} from {byte}", quote(log));
-            self.for_each_row(&query, |event| {
+            let scan = self.for_each_row(&query, |event| {
                 is_found |= drops_copy_table(event.text("Info"));
                 Ok(())
-            })
-            .await?;
+            });
+            // A crash can leave half an event, and `RESET MASTER` voids the position.
+            if let Err(error) = scan.await
+                && !has_code(&error, &[ER_ERROR_WHEN_EXECUTING_COMMAND])
+            {
+                return Err(error);
+            }
             if is_found {
                 break;
             }

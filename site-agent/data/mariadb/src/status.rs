@@ -88,10 +88,6 @@ impl GtidPosition {
         self.0.values().map(|gtid| gtid.sequence).fold(0, u64::saturating_add)
     }
 
-    pub(crate) fn extra_domain_count(&self) -> usize {
-        self.0.len().saturating_sub(1)
-    }
-
     pub(crate) fn last_in(&self, domain: u32) -> Gtid {
         self.0.get(&domain).copied().unwrap_or_default()
     }
@@ -105,10 +101,10 @@ impl GtidPosition {
     }
 }
 
-/// The newest row of `tierce.copy` that one server process has shown.
+/// The newest row of `tierce.copy` that the server has shown.
 ///
 /// Loading a dump drops the table and brings an old row back, but the history goes on. The cache
-/// ends with the process, so it cannot hide a restored data directory.
+/// counts only if the log has that drop, so it cannot hide a restored data directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CopyRowCache {
     values: [String; 5],
@@ -123,8 +119,26 @@ pub(crate) struct CopyRowCache {
 impl CopyRowCache {
     const COLUMNS: [&str; 5] = ["identity", "timeline", "began", "server", "proof"];
 
+    /// Leaves out the proof, which may be out of date by the time that the text is read.
+    pub(crate) fn encode(&self) -> String {
+        format!("{} {} {}", self.values[..4].join(" "), self.log_byte, self.log_file)
+    }
+
+    /// Takes on the row in `text`, which comes from `encode`, unless it is older or damaged.
+    pub(crate) fn restore(&mut self, text: &str) {
+        let words: Vec<&str> = text.splitn(6, ' ').collect();
+        if let [identity, timeline, began, server, byte, file] = words[..]
+            && let (Ok(timeline_start), Ok(log_byte)) = (began.parse::<u64>(), byte.parse::<u64>())
+            && timeline_start > self.timeline_start
+        {
+            let values = [identity, timeline, began, server, ""].map(str::to_owned);
+            let log_file = file.to_owned();
+            *self = Self { values, timeline_start, log_file, log_byte, is_drop_logged: false };
+        }
+    }
+
     pub(crate) fn update(&mut self, columns: &Columns, status: &ServerStatus) {
-        if status.timeline_start >= self.timeline_start {
+        if status.timeline_start >= self.timeline_start || status.identity != self.values[0] {
             self.values = Self::COLUMNS.map(|name| columns.text(name).to_owned());
             self.timeline_start = status.timeline_start;
             columns.text("Binlog_snapshot_file").clone_into(&mut self.log_file);
@@ -162,15 +176,15 @@ pub(crate) fn drops_copy_table(info: &str) -> bool {
 }
 
 /// Identifies the binary log at the last promotion or renumbering.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogRecord {
     /// When log number 1 was created, in Unix seconds, or 0 if it had been purged.
     pub created_at: u32,
     /// The offset at which the renumbered log begins, or 0.
     pub base_offset: u64,
     pub is_renumbering: bool,
-    /// The most GTID domains that the log has had since then, not counting the first.
-    pub extra_domain_count: usize,
+    /// A sequence number that each GTID domain has reached since then, if there were several.
+    pub min_sequences: BTreeMap<u32, u64>,
 }
 
 impl LogRecord {
@@ -180,13 +194,35 @@ impl LogRecord {
             created_at: words.next()?.parse().ok()?,
             base_offset: words.next()?.parse().ok()?,
             is_renumbering: words.next()?.parse().ok()?,
-            extra_domain_count: words.next().unwrap_or("0").parse().ok()?,
+            min_sequences: words
+                .filter_map(|word| word.split_once(':'))
+                .map(|(domain, sequence)| {
+                    domain.parse::<u32>().ok().zip(sequence.parse::<u64>().ok())
+                })
+                .collect::<Option<_>>()?,
         })
     }
 
-    pub(crate) fn encode(self) -> String {
-        let Self { created_at, base_offset, is_renumbering, extra_domain_count } = self;
-        format!("{created_at} {base_offset} {is_renumbering} {extra_domain_count}\n")
+    pub(crate) fn encode(&self) -> String {
+        let Self { created_at, base_offset, is_renumbering, min_sequences } = self;
+        let domains: Vec<_> =
+            min_sequences.iter().map(|(domain, sequence)| format!("{domain}:{sequence}")).collect();
+        format!("{created_at} {base_offset} {is_renumbering} {}\n", domains.join(" "))
+    }
+
+    /// Returns whether they have changed.
+    pub(crate) fn raise_min_sequences(&mut self, status: &ServerStatus) -> bool {
+        if status.logged.0.len() < 2 {
+            return false;
+        }
+        let before = self.min_sequences.clone();
+        // A crash may take back the commits under way, and the applier's.
+        let unsynced = status.committing_count.saturating_add(u64::from(status.source.is_some()));
+        for gtid in status.logged.0.values() {
+            let minimum = self.min_sequences.entry(gtid.domain).or_insert(1);
+            *minimum = gtid.sequence.saturating_sub(unsynced).max(*minimum);
+        }
+        self.min_sequences != before
     }
 }
 
@@ -323,15 +359,18 @@ impl ServerStatus {
     }
 
     fn min_offset(&self) -> u64 {
-        self.timeline_start.max(self.log_record.unwrap_or_default().base_offset)
+        self.timeline_start.max(self.log_record.as_ref().map_or(0, |record| record.base_offset))
     }
 
     /// `RESET MASTER` begins the sequence numbers again, so they no longer tell what a standby has.
     /// `DELETE_DOMAIN_ID` lowers their sum, with the same effect.
     fn was_log_reset(&self) -> bool {
-        self.log_record.is_some_and(|record| {
+        self.log_record.as_ref().is_some_and(|record| {
             record.is_renumbering
-                || self.logged.extra_domain_count() < record.extra_domain_count
+                || record
+                    .min_sequences
+                    .iter()
+                    .any(|(&domain, &minimum)| self.logged.last_in(domain).sequence < minimum)
                 || self.log_created_at.is_some_and(|time| time != record.created_at)
                 || (self.owns_timeline
                     && !self.is_read_only
@@ -411,6 +450,13 @@ impl ServerStatus {
             Some("a replica outside of Tierce acknowledges commits; switch its semi-sync off")
         } else if self.was_log_reset() {
             Some("RESET MASTER has erased its binary log, or a GTID domain was deleted")
+        } else if self.is_read_only
+            && self.timeline_start > 0
+            && self.logged.offset() >= self.timeline_start
+            && !self.logged.0.contains_key(&self.domain)
+        {
+            // As a former primary, it would take the end of its own domain for errant writes.
+            Some("its gtid_domain_id differs from the primary's; make them equal")
         } else {
             self.has_filter.then_some(FILTER_PROBLEM)
         }

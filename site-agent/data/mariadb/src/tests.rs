@@ -1,6 +1,7 @@
 use tierce_tests::fuzz;
 use tierce_ticket::data::{Position, StoreHealth, StoreObservation};
 
+use crate::primary::may_list_any;
 use crate::rejoin::begins_transaction;
 use crate::settings::{Options, split_address};
 use crate::status::{
@@ -42,8 +43,11 @@ fn position_counts_only_what_the_copy_surely_has() {
         ("interrupted repair", "", "record=7 0 true", 3, 10 + RESET_GAP),
         ("second reset", "", "record=6 500 false", 3, 500 + RESET_GAP),
         ("two domains", "", "logged=0-1-50,1-1-2", 3, 52),
-        ("deleted domain", "", "record=7 0 false 1", 3, 10 + RESET_GAP),
-        ("deleted at a standby", STANDBY, "record=7 0 false 1", 0, 50),
+        ("deleted domain", "", "record=7 0 false 1:2", 3, 10 + RESET_GAP),
+        ("replaced domain", "", "record=7 0 false 1:2;logged=0-1-50,2-1-2", 3, 10 + RESET_GAP),
+        ("reused domain", "", "record=7 0 false 1:2;logged=0-1-50,1-1-1", 3, 10 + RESET_GAP),
+        ("kept domain", "", "record=7 0 false 1:2;logged=0-1-50,1-1-2", 3, 52),
+        ("deleted at a standby", STANDBY, "record=7 0 false 1:2", 0, 50),
         ("its old domain", STANDBY, "logged=0-1-50,1-2-2;applied=0-1-50,1-2-2", 3, 52),
         ("errant domain", STANDBY, "logged=0-1-50,1-2-1", 0, 51),
         ("applying", STANDBY, "", 3, 49),
@@ -92,9 +96,27 @@ fn observation_shows_load_duplicates_and_the_received_log() {
 }
 
 #[test]
+fn log_record_keeps_deleted_domains_and_omits_unsynced_commits() {
+    let columns = parse_columns(&format!("{PRIMARY};logged=0-1-50,2-1-9;committing=2"));
+    let status = ServerStatus::parse(&columns).unwrap();
+    let mut record = LogRecord::parse("7 0 false 1:2").unwrap();
+    assert!(record.raise_min_sequences(&status));
+    assert!(!record.raise_min_sequences(&status));
+    assert_eq!(record.encode(), "7 0 false 0:48 1:2 2:7\n");
+}
+
+#[test]
+fn standby_must_have_the_domain_of_its_primary() {
+    assert_eq!(observe(STANDBY).unwrap().problem, None);
+    assert!(observe(&format!("{STANDBY};domain=2")).unwrap().problem.is_some());
+}
+
+#[test]
 fn loaded_dump_does_not_roll_the_timeline_back() {
     let (mut cache, columns) = (CopyRowCache::default(), parse_columns(PRIMARY));
     cache.update(&columns, &ServerStatus::parse(&columns).unwrap());
+    let saved = std::mem::take(&mut cache).encode();
+    cache.restore(&saved);
     for (row, timeline) in [
         ("", "3"),
         ("identity=ab-cd;timeline=2;began=5", "3"),
@@ -171,4 +193,12 @@ fn fuzzed_answers_never_acknowledge_beyond_the_position() {
             }
         }
     });
+}
+
+#[test]
+fn restarted_server_is_not_promoted_unless_marker_is_incomplete() {
+    assert!(!may_list_any("361\n", &[839]));
+    for marker in ["839\n", "361 839\n", "", "\n", "83"] {
+        assert!(may_list_any(marker, &[839]), "{marker:?}");
+    }
 }

@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     /// Says why a promotion would fail now. A promotion ends a pause, and an election follows.
-    pub(crate) fn obstacle(
+    pub(crate) fn promotion_blocker(
         &self,
         mut config: DynamicConfig,
         file: &Path,
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_leader_is_an_obstacle_but_a_pause_is_not() {
+    fn a_missing_leader_blocks_a_promotion_but_a_pause_does_not() {
         for (role, tag, pause, expected) in [
             ("standby_leader", true, true, false),
             ("replica", true, true, true),
@@ -242,7 +242,10 @@ mod tests {
             let member = json!({"name": "a", "role": role, "tags": {"nofailover": tag}});
             let cluster = Cluster { members: vec![serde_json::from_value(member).unwrap()] };
             let config = DynamicConfig { pause: json!(pause), ..DynamicConfig::default() };
-            assert_eq!(cluster.obstacle(config, "f".as_ref(), |_| true).is_some(), expected);
+            assert_eq!(
+                cluster.promotion_blocker(config, "f".as_ref(), |_| true).is_some(),
+                expected
+            );
         }
     }
 

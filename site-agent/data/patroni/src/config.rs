@@ -44,6 +44,7 @@ pub(crate) struct Credentials {
 #[serde(default)]
 struct PostgresqlSection {
     config_dir: Option<PathBuf>,
+    custom_conf: Option<PathBuf>,
     pre_promote: String,
     use_pg_rewind: Flag,
     remove_data_directory_on_diverged_timelines: Flag,
@@ -118,6 +119,13 @@ impl PatroniConfig {
 
     pub(crate) fn server_config_file(&self, data_dir: &Path) -> PathBuf {
         self.postgresql.config_dir.as_deref().unwrap_or(data_dir).join("postgresql.conf")
+    }
+
+    /// Patroni includes this file in `postgresql.conf`, and does not rewrite it.
+    pub(crate) fn base_config_file(&self, data_dir: &Path) -> PathBuf {
+        let custom = self.postgresql.custom_conf.as_deref();
+        let name = custom.unwrap_or_else(|| Path::new("postgresql.base.conf"));
+        self.server_config_file(data_dir).with_file_name(name)
     }
 
     pub(crate) fn replication_user(&self) -> Option<&str> {

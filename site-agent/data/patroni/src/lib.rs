@@ -37,7 +37,7 @@ use tierce_postgresql::observe::{ServerStatus, StatusReader};
 use tierce_postgresql::remote::RemoteServer;
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::{Session, quote_literal};
-use tierce_postgresql::{prepare, rejoin, synchronous};
+use tierce_postgresql::{fallback, prepare, rejoin, synchronous};
 use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, StoreWarnings, WarningKind};
 use tierce_ticket::ids::CopyName;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -159,6 +159,13 @@ impl Patroni {
         Archive::load(&server, &config.server_config_file(&server.directory))
     }
 
+    async fn reconcile_fallback(&self) -> Result<()> {
+        let (server, config) = (self.server(), PatroniConfig::load(self.config_file())?);
+        let main_file = config.server_config_file(&server.directory);
+        fallback::reconcile(&server, &main_file).await?;
+        fallback::install(&server, &main_file, &config.base_config_file(&server.directory)).await
+    }
+
     async fn read_cluster(&self, timeout: Duration) -> Result<(Cluster, DynamicConfig)> {
         let client = self.rest_client(timeout)?;
         let answers = tokio::try_join!(client.get::<Cluster>("/cluster"), client.get("/config"));
@@ -173,18 +180,21 @@ impl Patroni {
         Ok((cluster, problem))
     }
 
-    /// Returns the copy's place in the cluster, and the cluster's problem.
-    async fn poll_patroni(&self) -> (Membership, Option<String>) {
+    /// Returns the copy's place in the cluster, the cluster's problem, and what blocks a promotion.
+    async fn poll_patroni(&self) -> (Membership, Option<String>, Option<String>) {
         let is_recent = self.healthy_at.get().is_some_and(|at| at.elapsed() < SOLE_POLL_INTERVAL);
         if is_recent && self.spec.local_copy.node().is_none() {
-            return (Membership::Unknown, None);
+            return (Membership::Unknown, None, None);
         }
-        match self.inspect_cluster(POLL_TIMEOUT).await {
-            Ok((cluster, problem)) => {
-                self.healthy_at.set(problem.is_none().then(Instant::now));
-                (self.membership(&cluster), problem)
+        match self.read_cluster(POLL_TIMEOUT).await {
+            Ok((cluster, config)) => {
+                let is_copy = |member: &str| self.find_copy(member).is_some();
+                let problem = cluster.problem(&config, self.config_file(), is_copy);
+                let blocker = cluster.promotion_blocker(config, self.config_file(), is_copy);
+                self.healthy_at.set((problem.is_none() && blocker.is_none()).then(Instant::now));
+                (self.membership(&cluster), problem, blocker)
             }
-            Err(error) => (Membership::Unknown, Some(error.to_string())),
+            Err(error) => (Membership::Unknown, Some(error.to_string()), Some(error.to_string())),
         }
     }
 
@@ -313,7 +323,7 @@ impl Driver for Patroni {
     }
 
     async fn observe(&self) -> Result<StoreObservation> {
-        let (membership, problem) = self.poll_patroni().await;
+        let (membership, problem, blocker) = self.poll_patroni().await;
         let server = self.server();
         ensure!(
             server.directory.is_dir() || rejoin::is_unfinished(&server.home),
@@ -330,8 +340,9 @@ impl Driver for Patroni {
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
         observation.warnings.extend(self.warnings.borrow().clone());
-        self.readiness.borrow_mut().annotate(&mut observation);
-        let problem = self.file_problems().into_iter().next().or(problem).or(observation.problem);
+        let file_problem = self.file_problems().into_iter().next();
+        self.readiness.borrow_mut().annotate(&mut observation, file_problem.clone().or(blocker));
+        let problem = file_problem.or(problem).or(observation.problem);
         let needs_seed = observation.upstream.is_some()
             && observation
                 .position
@@ -372,11 +383,14 @@ impl Driver for Patroni {
             server.mark_standby().await?;
         }
         if session.query_bool("pg_is_in_recovery()").await? {
-            let obstacle = self.find_promotion_obstacle().await;
-            self.readiness.borrow_mut().record_obstacle(obstacle, Instant::now());
+            let url = self.find_unhealthy_etcd().await;
+            self.readiness.borrow_mut().unhealthy_etcd_url = url;
         }
         let (archive, mut warnings) = (self.archive()?, self.server_problems(&session).await?);
         warnings.extend(archive.warning()?.map(|text| (WarningKind::Archive, text)));
+        if let Err(error) = self.reconcile_fallback().await {
+            warnings.entry(WarningKind::Other).or_insert_with(|| format!("{error:#}"));
+        }
         self.warnings.replace(warnings);
         self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?)
     }

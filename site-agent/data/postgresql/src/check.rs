@@ -40,7 +40,6 @@ fn applicable<const N: usize>(rules: [(bool, &str); N]) -> impl Iterator<Item = 
 /// Lists the settings that a running server hides until its next change of role.
 pub(crate) fn find_latent_problems(settings: &Configuration) -> Vec<String> {
     let is_set = |name: &str| settings.get(name).is_some_and(|value| !value.is_empty());
-    let targets = ["", "_lsn", "_name", "_time", "_xid"];
     applicable([
         (settings.get("wal_level") == Some("minimal"), "wal_level must be replica or logical"),
         (
@@ -48,7 +47,7 @@ pub(crate) fn find_latent_problems(settings: &Configuration) -> Vec<String> {
             "full_page_writes must be on, or a rewind fails",
         ),
         (
-            targets.iter().any(|kind| is_set(&format!("recovery_target{kind}"))),
+            crate::settings::RECOVERY_TARGETS.into_iter().any(is_set),
             "a recovery_target would end the replay of a standby; remove it",
         ),
         (

@@ -6,6 +6,7 @@ pub mod archive;
 mod check;
 mod conf_file;
 pub mod control;
+pub mod fallback;
 mod fork_segment;
 pub mod lsn;
 pub mod observe;
@@ -253,10 +254,6 @@ impl Driver for Postgresql {
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
         let session = self.session().await?;
-        if !standbys.is_empty() {
-            // A full `/run` must not keep commits waiting for a lost standby.
-            let _ = self.write_fallback(true).await; // `reconcile` reports a failure
-        }
         synchronous::synchronize(&self.server, &session, standbys).await?;
         if !standbys.is_empty() {
             self.reconcile_failover_slots(&session).await;

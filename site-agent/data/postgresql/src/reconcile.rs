@@ -36,7 +36,7 @@ impl Postgresql {
         }
         let archive = self.reconcile_archive(&status);
         let settings = self.reconcile_settings(&session, &status).await;
-        let fallback = self.reconcile_fallback().await;
+        let fallback = crate::fallback::reconcile(&self.server, &self.params.config_file).await;
         let slots = self.reconcile_slots(&session, &status).await;
         let readiness = self.report_readiness(&session, &status).await;
         let replay = self.unblock_replay(&session, &status).await;

@@ -11,7 +11,6 @@ use tierce_sys::fs::AtomicWrite;
 use crate::Postgresql;
 use crate::conf_file::{self, AUTO_CONF, Configuration, format_line};
 use crate::control::Limits;
-use crate::server::NO_TICKET;
 use crate::session::Session;
 
 const HEADER: &str = "# Tierce writes this file, and undoes changes to it.\n";
@@ -35,13 +34,30 @@ const FIXED_SETTINGS: [(&str, &str); 10] = [
 /// Without it, commits would wait for a lost standby for ever. Versions before 17 reject it.
 const ALLOW_ALTER_SYSTEM: &str = "allow_alter_system";
 
-const SYNCHRONOUS_STANDBYS: &str = "synchronous_standby_names";
+pub(crate) const SYNCHRONOUS_STANDBYS: &str = "synchronous_standby_names";
 
-fn owned_names() -> impl Iterator<Item = &'static str> {
-    FIXED_SETTINGS.into_iter().map(|(name, _)| name).chain(["wal_keep_size"])
+pub(crate) const RECOVERY_TARGETS: [&str; 5] = [
+    "recovery_target",
+    "recovery_target_lsn",
+    "recovery_target_name",
+    "recovery_target_time",
+    "recovery_target_xid",
+];
+
+/// The settings with which a standby would promote itself. Version 16 has removed the trigger file.
+fn promotion_triggers(has_trigger_file: bool) -> impl Iterator<Item = &'static str> {
+    RECOVERY_TARGETS.into_iter().chain(has_trigger_file.then_some("promote_trigger_file"))
 }
 
-const FALLBACK_FILE: &str = "fallback.tierce.conf";
+/// PostgreSQL refuses even an empty target while another is set, and it skips an overridden line
+/// only if the names have the same case. So the operator's target is cleared first.
+pub(crate) fn format_cleared_triggers(operator: &Configuration, has_trigger_file: bool) -> String {
+    let mut names: Vec<_> = promotion_triggers(has_trigger_file).collect();
+    names.sort_by_key(|name| operator.get(name).is_none_or(str::is_empty));
+    names.into_iter().map(|name| format_line(name, "")).collect()
+}
+
+pub(crate) const FALLBACK_FILE: &str = "fallback.tierce.conf";
 
 /// Returns true if the operator's standby names follow Tierce's files, so that
 /// `ALTER SYSTEM RESET ALL` would uncover them instead of the fallback.
@@ -55,7 +71,7 @@ pub(crate) fn is_fallback_overridden(all: &Configuration) -> bool {
 
 /// Returns true if the file has changed. The write needs no disk and no other thread, so a
 /// cancelled action cannot overwrite what a later one has set.
-fn write_runtime_file(file: &Path, text: &str) -> Result<bool> {
+pub(crate) fn write_runtime_file(file: &Path, text: &str) -> Result<bool> {
     let differs = !std::fs::read_to_string(file).is_ok_and(|old| old == text);
     if differs {
         AtomicWrite::volatile().write(file, text)?;
@@ -64,6 +80,15 @@ fn write_runtime_file(file: &Path, text: &str) -> Result<bool> {
 }
 
 impl Postgresql {
+    fn has_trigger_file(&self) -> bool {
+        self.server.version().is_some_and(|version| version < 16)
+    }
+
+    fn owned_names(&self) -> impl Iterator<Item = &'static str> {
+        let fixed = FIXED_SETTINGS.into_iter().map(|(name, _)| name);
+        fixed.chain(["wal_keep_size"]).chain(promotion_triggers(self.has_trigger_file()))
+    }
+
     pub(crate) async fn upstream_file(&self) -> Result<PathBuf> {
         Ok(self.server.helper.runtime_dir().await?.join("upstream.tierce.conf"))
     }
@@ -84,24 +109,6 @@ impl Postgresql {
         Ok(all)
     }
 
-    /// Sets what `ALTER SYSTEM RESET ALL` uncovers. With `must_wait`, commits then wait until the
-    /// agent names the standby again, where PostgreSQL's default would acknowledge them without it.
-    pub(crate) async fn write_fallback(&self, must_wait: bool) -> Result<()> {
-        let file = self.server.helper.runtime_dir().await?.join(FALLBACK_FILE);
-        let line = format_line(SYNCHRONOUS_STANDBYS, NO_TICKET);
-        write_runtime_file(&file, if must_wait { line.as_str() } else { "" }).map(drop)
-    }
-
-    /// Keeps the fallback while the files that Tierce writes make commits wait for a standby.
-    pub(crate) async fn reconcile_fallback(&self) -> Result<()> {
-        let all = Configuration::read(&self.params.config_file, &self.server.directory)?;
-        let must_wait = all.entry(SYNCHRONOUS_STANDBYS).is_some_and(|entry| {
-            !entry.value.is_empty()
-                && (entry.file.ends_with(AUTO_CONF) || entry.file.ends_with(FALLBACK_FILE))
-        });
-        self.write_fallback(must_wait).await
-    }
-
     /// Writes Tierce's file, and sees to it that nothing overrides it. `session` is `None` if the
     /// server is stopped, which then forgets its upstream.
     pub(crate) async fn install_settings(&self, session: Option<&Session>) -> Result<()> {
@@ -116,6 +123,9 @@ impl Postgresql {
         }
         let mut text = HEADER.to_owned();
         text.extend(FIXED_SETTINGS.map(|(name, value)| format_line(name, value)));
+        let mut operator = self.operator_configuration()?;
+        operator.0.retain(|entry| !entry.file.ends_with(AUTO_CONF));
+        text += &format_cleared_triggers(&operator, self.has_trigger_file());
         text += &format_line("wal_keep_size", &format!("{}MB", self.params.wal_keep_bytes >> 20));
         let alter_system = (self.server.version() >= Some(17)).then_some(ALLOW_ALTER_SYSTEM);
         text.extend(alter_system.map(|name| format_line(name, "on")));
@@ -125,7 +135,7 @@ impl Postgresql {
 
         let all = Configuration::read(&self.params.config_file, &self.server.directory)?;
         let is_own = |name| all.entry(name).is_some_and(|entry| own_files.contains(&entry.file));
-        if !owned_names().chain(alter_system).all(is_own) || is_fallback_overridden(&all) {
+        if !self.owned_names().chain(alter_system).all(is_own) || is_fallback_overridden(&all) {
             self.remove_overrides(&all, session).await?;
             has_changed = true;
         }
@@ -154,11 +164,11 @@ impl Postgresql {
             conf_file::edit(&auto_conf, |text| conf_file::without(text, is_ban)).await?;
         }
         let Some(session) = session else {
-            let is_owned = |name: &str, _: &str| owned_names().any(|owned| owned == name);
+            let is_owned = |name: &str, _: &str| self.owned_names().any(|owned| owned == name);
             conf_file::edit(&auto_conf, |text| conf_file::without(text, is_owned)).await?;
             return Ok(());
         };
-        for name in owned_names().filter(|name| altered(name).is_some()) {
+        for name in self.owned_names().filter(|name| altered(name).is_some()) {
             session.execute(&format!("alter system reset {name}")).await?;
         }
         Ok(())

@@ -37,6 +37,10 @@ pub async fn synchronize(
     session: &Session,
     standbys: &BTreeSet<StandbyName>,
 ) -> Result<()> {
+    if !standbys.is_empty() {
+        // A full `/run` must not keep commits waiting for a lost standby.
+        let _ = crate::fallback::write(server, true).await; // `reconcile` reports a failure
+    }
     session.set_system("synchronous_standby_names", &format_names(standbys)).await?;
     if standbys.is_empty() || session.query_bool("pg_is_in_recovery()").await? {
         return Ok(());

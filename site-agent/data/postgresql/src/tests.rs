@@ -17,7 +17,7 @@ use crate::lsn::Lsn;
 use crate::observe::{ServerStatus, WalSender, classify_refusal};
 use crate::readiness::parse_rejection;
 use crate::session::parse_column;
-use crate::settings::is_fallback_overridden;
+use crate::settings::{format_cleared_triggers, is_fallback_overridden};
 use crate::shutdown::ShutdownWork;
 use crate::slots::SlotRole::{DetachedStandby, Primary, StreamingStandby};
 use crate::slots::{Slot, SlotChange, SlotPolicy, awaited_slots, slot_name};
@@ -341,4 +341,13 @@ fn refusal_blames_hot_standby_only_for_a_warm_standby() {
         let problem = classify_refusal(Some(lock.status)).problem.unwrap_or_default();
         assert_eq!(problem.contains("hot_standby"), is_blamed, "{status}");
     }
+}
+
+#[test]
+fn leftover_recovery_target_is_cleared_first() {
+    let operator = read_configuration(&[("main", "Recovery_Target_Time '2026-01-01'")]);
+    let text = format_cleared_triggers(&operator, false);
+    assert!(text.starts_with("recovery_target_time = ''\n"));
+    assert_eq!(text.lines().count(), 5);
+    assert!(format_cleared_triggers(&operator, true).contains("promote_trigger_file = ''"));
 }

@@ -15,7 +15,7 @@ const MAX_STATUS_LAG: Duration = Duration::from_secs(4);
 /// The client may need this long to time out, and to find a service that is back.
 const MAX_CLIENT_RECONNECT_LAG: Duration = Duration::from_secs(2);
 /// A longer time between two acknowledged writes is an outage.
-const MAX_WRITE_GAP: Duration = Duration::from_millis(700);
+pub(super) const MAX_WRITE_GAP: Duration = Duration::from_millis(700);
 
 /// One run of the service. A restart gives a new `id`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,13 +6,15 @@ use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread::{scope, sleep};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use tierce_api::control::StatusView;
+use tierce_api::control::{Health, StatusView};
 use tierce_tests::wait::Wait;
 
-use super::cost::{EventCost, EventObservations, STATUS_SAMPLE_INTERVAL, ServiceInstance};
+use super::cost::{
+    EventCost, EventObservations, MAX_WRITE_GAP, STATUS_SAMPLE_INTERVAL, ServiceInstance,
+};
 use super::router::Resolver;
 use super::service::{REQUEST_INTERVAL, ServiceClient};
 use super::setups::{Cluster, RECOVERY_TIMEOUT};
@@ -43,6 +45,11 @@ impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+/// The stamp is that of `journalctl -o short-unix`, so that the cause can be found in the journals.
+fn log_with_time(text: &str) {
+    eprintln!("{:.3} {text}", UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
 }
 
 impl<'a> ClusterWitness<'a> {
@@ -171,6 +178,10 @@ impl<'a> ClusterWitness<'a> {
             if write(&mut clients[0], id).is_ok() {
                 let mut observations = self.lock_observations();
                 observations.acknowledged_ids.insert(id);
+                let gap = observations.current_event.write_ack_times.last().map(Instant::elapsed);
+                if let Some(gap) = gap.filter(|gap| *gap > MAX_WRITE_GAP) {
+                    log_with_time(&format!("a gap of {} ms ends", gap.as_millis()));
+                }
                 observations.current_event.write_ack_times.push(Instant::now());
             } else {
                 self.lock_observations().current_event.failed_requests += 1;
@@ -199,6 +210,9 @@ impl<'a> ClusterWitness<'a> {
             servers.rotate_left(1);
             let json = servers[0].run_shell("timeout 1 tierce status -o json 2>/dev/null || true");
             if let Ok(status) = serde_json::from_str::<StatusView>(&json.unwrap_or_default()) {
+                if status.health == Health::Critical {
+                    log_with_time(&format!("{}: {}", servers[0].name, status.summary));
+                }
                 self.lock_observations()
                     .current_event
                     .health_samples

@@ -113,7 +113,7 @@ impl RequestContext<'_> {
                 )
                 .into());
             }
-            let mut obstacle = ticket.and_then(|t| state.handover_obstacle(t, to));
+            let mut obstacle = ticket.and_then(|t| state.handover_blocker(t, to));
             // Also ask the local cluster directly, because this site's published report may not
             // show a maintenance that has just started.
             if obstacle.is_none()

@@ -90,6 +90,11 @@ pub(super) async fn run(
     }
 }
 
+/// An observation between these two phases may show a primary that has since been demoted.
+fn has_stop_ended(before: RunPhase, after: RunPhase) -> bool {
+    before != after && (before == RunPhase::Stopping || after == RunPhase::Stopped)
+}
+
 struct CopyTask {
     host: CopyHost,
     ticket: TicketName,
@@ -215,7 +220,8 @@ impl CopyTask {
         let snapshot = self.read_copy_snapshot().await?;
         // A server gives no useful response during its demotion. A disk does, and a move cannot
         // unmount it until a lost peer has been dropped (B1).
-        let is_stopping = snapshot.phase == RunPhase::Stopping;
+        let initial_phase = snapshot.phase;
+        let is_stopping = initial_phase == RunPhase::Stopping;
         let is_disk = snapshot.facts.data.max_loss.unit() == Unit::Time;
         (!is_stopping || is_disk && snapshot.facts.is_moving).then_some(())?;
         self.prepare_move_if_requested(driver, &snapshot);
@@ -238,8 +244,7 @@ impl CopyTask {
         let mut attempted_steps = Vec::new();
         for _ in 0..MAX_COPY_STEPS_PER_POLL {
             let snapshot = self.read_copy_snapshot().await?;
-            // The demotion may have ended since the observation.
-            (!is_stopping || snapshot.phase == RunPhase::Stopping).then_some(())?;
+            (!has_stop_ended(initial_phase, snapshot.phase)).then_some(())?;
             // After a reload, `driver` may describe a server that must stay down.
             Arc::ptr_eq(&config, &self.host.config()).then_some(())?;
             self.update_promotion_rank(&snapshot, &observation);
@@ -436,5 +441,17 @@ impl CopyTask {
         }
         self.manager.on_step_succeeded(step);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RunPhase, has_stop_ended};
+
+    #[test]
+    fn stop_within_an_observation_is_noticed() {
+        assert!(has_stop_ended(RunPhase::Running, RunPhase::Stopped));
+        assert!(has_stop_ended(RunPhase::Stopping, RunPhase::StopFailed));
+        assert!(!has_stop_ended(RunPhase::Stopped, RunPhase::Stopped));
     }
 }

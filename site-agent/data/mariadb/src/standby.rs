@@ -140,6 +140,11 @@ impl Mariadb {
     /// The connection is named after the upstream copy.
     pub(crate) async fn start_following(&self, session: &mut Session, peer: &Peer) -> Result<()> {
         let (host, port) = split_address(&peer.address)?;
+        let extra = self.spec.param("master-options").map_or(String::new(), |o| format!(", {o}"));
+        ensure!(
+            !extra.to_ascii_lowercase().contains("master_delay"),
+            "remove master_delay from params.master-options: a delayed standby cannot take over"
+        );
         let login = self.read_login().await?;
         self.stop_following(session, ReaderPolicy::Wait).await?;
         let status = session.status().await?;
@@ -148,7 +153,6 @@ impl Mariadb {
         let is_log_newer = status.logged.offset() > status.applied.offset();
         let newest = if is_log_newer { "@@gtid_binlog_pos" } else { "@@gtid_slave_pos" };
         let (name, host) = (quote(peer.name.as_str()), quote(host));
-        let extra = self.spec.param("master-options").map_or(String::new(), |o| format!(", {o}"));
         let statements = [
             DISABLE_SEMI_SYNC,
             // This is in no file, so a restored backup acknowledges nothing (O4). In a file, it

@@ -491,7 +491,9 @@ impl ServerStatus {
                 observation.upstream = source.name.parse().or_else(|_| "set-by-hand".parse()).ok();
                 // The standby acknowledges a transaction before it applies it.
                 observation.written_offset = source.received_offset;
-                observation.streaming = source.is_streaming;
+                // A standby may take over only once it has applied the offset at which it became
+                // synchronous. A delay would put that off, so `follow` must run and remove it.
+                observation.streaming = source.is_streaming && !source.is_delayed;
                 observation.needs_seed = source.needs_purged_log;
             }
             return observation;

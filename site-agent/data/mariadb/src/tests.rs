@@ -86,6 +86,13 @@ fn standby_is_synchronous_only_with_a_current_proof() {
 }
 
 #[test]
+fn delayed_standby_must_follow_again() {
+    let connected = format!("{STANDBY};Slave_IO_Running=Yes;Rpl_semi_sync_slave_status=ON");
+    assert!(observe(&format!("{connected};SQL_Delay=0")).unwrap().streaming);
+    assert!(!observe(&format!("{connected};SQL_Delay=3600")).unwrap().streaming);
+}
+
+#[test]
 fn observation_shows_load_duplicates_and_the_received_log() {
     assert_eq!(observe("Threads_connected=9").unwrap().health, StoreHealth::Busy);
     assert_eq!(observe("Host=rome|rome").unwrap().duplicate_replicas.len(), 1);

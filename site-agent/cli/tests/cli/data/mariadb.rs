@@ -222,9 +222,12 @@ fn delayed_standby_takes_over_without_loss() {
     let delay = "set default_master_connection = 'paris';
         stop slave; change master to master_delay = 3600; start slave";
     scenario.run_database_statement(ROME, delay);
+    scenario.wait_until(ROME, "the delay is removed", || {
+        let status = scenario.run_database_statement(ROME, "show all slaves status");
+        (status.contains("\tYes\tYes\t") && !status.contains("\t3600\t")).then_some(())
+    });
     scenario.wait_for_acked_writes(PARIS);
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
-    assert!(scenario.run_database_statement(ROME, "show all slaves status").contains("\t3600\t"));
     scenario.cluster.power_off(PARIS);
     scenario.wait_for_acked_writes(ROME);
     assert_eq!(scenario.count_lost_writes(ROME), 0);

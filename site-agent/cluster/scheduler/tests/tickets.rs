@@ -246,9 +246,11 @@ fn release_waits_for_orphans_on_a_node_that_has_rejoined() {
 #[test]
 fn release_waits_for_an_orphan_that_only_its_guard_remembers() {
     let mut doc = cib_after_deletion(&SiteFixture::new());
-    let status_loss = [NodePresence::Left, NodePresence::Member]
-        .map(|presence| StatusChange::NodePresence { node: "n1".into(), presence });
-    apply_status_changes(&mut doc, &status_loss);
+    for node in ["n1", "n2"] {
+        let status_loss = [NodePresence::Left, NodePresence::Member]
+            .map(|presence| StatusChange::NodePresence { node: node.into(), presence });
+        apply_status_changes(&mut doc, &status_loss);
+    }
     let orphan = GuardedOrphan {
         node: "n1".into(),
         rsc: "a".into(),

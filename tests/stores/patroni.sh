@@ -77,9 +77,16 @@ daemon() {
 	echo $! >"$DATA.$1.pid"
 }
 
+# Like `daemon`, with Restart=on-failure. etcd needs that, because it exits when its disk is full.
+supervise() {
+	# shellcheck disable=SC2016
+	setsid bash -c 'until "$@" & echo $! >"$0"; wait $!; do sleep 1; done' "$DATA.$1.pid" "${@:2}" &
+}
+
 boot() {
 	if [ "${ETCD:-$ADDRESS}" = "$ADDRESS" ]; then
-		daemon etcd etcd --data-dir "$DATA.etcd" --heartbeat-interval 50 --election-timeout 250 \
+		supervise etcd etcd --data-dir "$DATA.etcd" \
+			--heartbeat-interval 50 --election-timeout 250 \
 			--listen-client-urls "http://$etcd" --advertise-client-urls "http://$etcd" \
 			&>"$DATA.etcd.out"
 		[ -z "${ETCD:-}" ] || return 0

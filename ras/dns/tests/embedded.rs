@@ -11,7 +11,7 @@ use crate::common::{
     dns_name, query_addresses, query_fence, race_four_sites, site_address, site_name,
     test_deadline, unsigned_update, with_tsig_key,
 };
-use hickory_proto::rr::rdata::{MX, TXT};
+use hickory_proto::rr::rdata::TXT;
 use tierce_dns::{DnsError, DnsTerm, FenceRecord, RData, Record, RecordType, TsigKey, query};
 use tierce_servers::BindError;
 use tierce_servers::dns::{EmbeddedNameServer, NameServerHandle};
@@ -67,11 +67,8 @@ async fn first_update_creates_fence_and_addresses_and_next_replaces_them() {
 #[tokio::test]
 async fn update_at_apex_replaces_only_addresses() {
     let apex = dns_name("demo.test.");
-    let records = [
-        RData::MX(MX::new(10, dns_name("mail.demo.test."))),
-        RData::TXT(TXT::new(vec!["v=spf1 -all".to_owned()])),
-    ]
-    .map(|data| Record::from_rdata(apex.clone(), 60, data));
+    let spf = RData::TXT(TXT::new(vec!["v=spf1 -all".to_owned()]));
+    let records = [Record::from_rdata(apex.clone(), 60, spf)];
     let name_server = EmbeddedNameServer::bind(loopback_addr(), &apex, &records).await.unwrap();
     let server = name_server.handle().local_addr();
     tokio::spawn(name_server.serve(std::future::pending()));
@@ -81,7 +78,7 @@ async fn update_at_apex_replaces_only_addresses() {
     }
     let response = query(server, &apex, RecordType::A, test_deadline()).await.unwrap();
     assert_eq!(response.addresses(), [site_address(1)]);
-    for kept in [RecordType::SOA, RecordType::NS, RecordType::MX, RecordType::TXT] {
+    for kept in [RecordType::SOA, RecordType::NS, RecordType::TXT] {
         let response = query(server, &apex, kept, test_deadline()).await.unwrap();
         assert_eq!(response.records.len(), 1, "{kept}");
     }

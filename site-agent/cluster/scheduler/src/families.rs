@@ -24,10 +24,15 @@ pub struct ResourceFamilies {
     ticket_by_family: BTreeMap<usize, String>,
 }
 
+/// Turns the id of a clone's instance, such as `web:1`, into its configured id. Keeps any other id.
+pub fn strip_instance_number(id: &str) -> &str {
+    id.split_once(':').map_or(id, |(configured, _)| configured)
+}
+
 impl ResourceFamilies {
     /// Also accepts an instance id such as `db:1`.
     pub fn family_of(&self, resource: &str) -> FamilyId {
-        self.family_by_resource.get(resource.split(':').next()?).copied()
+        self.family_by_resource.get(strip_instance_number(resource)).copied()
     }
 
     /// The family of the resource that connects to `node`. Returns `None` unless `node` is a remote

@@ -92,7 +92,7 @@ mod upgrade;
 
 pub use action::Task;
 pub use error::Error;
-pub use families::{FamilyId, ResourceFamilies};
+pub use families::{FamilyId, ResourceFamilies, strip_instance_number};
 pub use jobs::{Job, JobKind, Operation, OperationResult};
 pub use model::UnusableReason;
 pub use plan::{Plan, schedule};

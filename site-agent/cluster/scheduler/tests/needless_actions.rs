@@ -57,6 +57,18 @@ fn old_record_of_another_instance_number_restarts_nothing() {
 }
 
 #[test]
+fn surplus_instance_stops_before_another_takes_its_node() {
+    let meta = nvpair("clone-max", "1") + &nvpair("allow-migrate", "true");
+    let meta = format!(r#"<meta_attributes id="m">{meta}</meta_attributes>"#);
+    let mut cluster = CibBuilder::new(&clone_xml("a", &meta)).without_fencing();
+    cluster.constraints += r#"<rsc_location id="l" rsc="a-clone" node="n1" score="-INFINITY"/>"#;
+    let running = started_history("a");
+    let trace = cluster.with_history(1, &running).with_history(2, &running).simulate();
+    trace.assert_no_action("migrate");
+    trace.assert_action_order(&["Resource action: a stop on n2", "Resource action: a start on n2"]);
+}
+
+#[test]
 fn role_of_a_clone_that_has_no_roles_only_colocates() {
     let interleave = meta_xml("b", "interleave", "true");
     for (id, dependent) in [("b", dummy_xml("b", "")), ("b-clone", clone_xml("b", &interleave))] {

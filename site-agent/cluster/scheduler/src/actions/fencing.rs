@@ -28,6 +28,7 @@ impl Transition<'_> {
             if self.status[node].unclean && managed && self.status.can_fence(self, node) {
                 let fence = self.ensure_fence_action(node);
                 self.order_resources_after_fencing(fence, node);
+                self.keep_connection_failures_until_fenced(fence, node);
                 if is_coordinator(self, node) {
                     dc_fence = Some(fence);
                 } else {
@@ -70,6 +71,17 @@ impl Transition<'_> {
             }
             if let Some(shutdown) = dc_shutdown {
                 self.add_edge(fence, shutdown, flag::ORDERED);
+            }
+        }
+    }
+
+    /// The failure of its connection is the reason to fence a remote node. If `reconnect_interval`
+    /// cleared it first, the next plan might not repeat a fencing that has failed.
+    fn keep_connection_failures_until_fenced(&mut self, fence: ActIx, node: NodeIx) {
+        let Some(connection) = self.nodes[node].connection else { return };
+        if self.rscs[connection].has_reconnect_interval {
+            for clear in self.find_actions(connection, Task::ClearFailcount, 0) {
+                self.add_edge(fence, clear, flag::ORDERED);
             }
         }
     }

@@ -44,6 +44,14 @@ impl Transition<'_> {
         if source == target || !self.is_ready_to_migrate(rsc, source) {
             return;
         }
+        // The agent cannot tell anonymous instances apart, so the stop of the one on the target
+        // would end the one that has just arrived.
+        if self.status[rsc].partial_migration.is_none()
+            && self.is_in_anonymous_clone(rsc)
+            && self.has_instance_on(rsc, target)
+        {
+            return;
+        }
         let stop = self.find_action(rsc, Task::Stop, Some(source));
         let start = self.find_action(rsc, Task::Start, Some(target));
         let (Some(stop), Some(start)) = (stop, start) else { return };
@@ -67,6 +75,16 @@ impl Transition<'_> {
             Some(migrate_to)
         };
         self.add_migration_orderings(rsc, (stop, start), (migrate_to, migrate_from));
+    }
+
+    /// True if any instance of the cloned primitive `rsc` is active on `node`.
+    fn has_instance_on(&self, rsc: RscIx, node: NodeIx) -> bool {
+        let mut primitives = Vec::new();
+        self.collect_primitives(self.top_level_of(rsc), &mut primitives);
+        primitives.iter().any(|p| {
+            let other = &self.rscs[*p];
+            other.base_id == self.rscs[rsc].base_id && other.running_on.contains(&node)
+        })
     }
 
     fn mark_migration_step(&mut self, action: ActIx, source: NodeIx, target: NodeIx) {

@@ -11,6 +11,7 @@ use super::{
     find_resource_history, reset_node_state, write_operation_record,
 };
 use crate::action::Task;
+use crate::strip_instance_number;
 
 /// A deleted resource that the guard of `node` still watches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +35,7 @@ impl GuardedOrphan {
         index: &mut StatusElementCache,
     ) {
         let (node, rsc) = (self.node.as_str(), self.rsc.as_str());
-        if configured_primitive_ids(doc).contains(rsc.split(':').next().unwrap_or(rsc))
+        if configured_primitive_ids(doc).contains(strip_instance_number(rsc))
             || find_resource_history(doc, status, index, node, (rsc, rsc)).is_some()
         {
             return;

@@ -95,6 +95,18 @@ impl Transition<'_> {
             for child in self.rscs[rsc].children.clone() {
                 self.block_task_recursively(child, task, node, cause, worklist);
             }
+            // The members of a cloned group do not pass the block on to the clone's dependents.
+            if task == Task::Start
+                && node.is_none()
+                && self.status[rsc].managed
+                && let Some(start) = self.find_action(rsc, task, None)
+                && self.is_cloned_group_action(start)
+                && self.actions[start].runnable
+            {
+                self.actions[start].runnable = false;
+                self.enqueue_successors(start, worklist);
+                self.block_colocated_dependents(start, worklist);
+            }
             return;
         }
         for action in self.find_actions(rsc, task, 0) {

@@ -4,6 +4,7 @@ use crate::action::Task;
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::ResourceKind;
+use crate::options::NoQuorumPolicy;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ActionFlags {
@@ -104,6 +105,9 @@ impl Transition<'_> {
     ) -> ActionFlags {
         let mut combined = ActionFlags { optional: true, runnable: true, migratable: false };
         let mut any_runnable = false;
+        let is_frozen_start = collective_task.initiating_task() == Task::Start
+            && !self.quorate
+            && self.options.no_quorum_policy == NoQuorumPolicy::Freeze;
         for instance in self.instances_for_task(clone, collective_task) {
             let is_primitive = self.rscs[instance].kind == ResourceKind::Primitive;
             let (node_filter, task) = if is_primitive {
@@ -113,7 +117,12 @@ impl Transition<'_> {
             };
             let Some(action) = self.find_action(instance, task, node_filter) else { continue };
             let flags = self.effective_flags(action, node);
-            if !flags.optional {
+            // A start that waits for quorum changes nothing. If it counted, every plan would
+            // restart the clone's dependents.
+            let stays_as_it_is = is_frozen_start
+                && !flags.runnable
+                && !self.any_primitive_will_run(instance, Task::Stop);
+            if !flags.optional && !stays_as_it_is {
                 combined.optional = false;
                 self.actions[ix].optional = false;
             }

@@ -373,9 +373,9 @@ impl Transition<'_> {
     }
 
     /// Returns true for an action of a clone whose instances are groups. Such a clone is a special
-    /// case for colocation: its dependents are blocked when an ordering keeps the clone from
+    /// case for colocation: its dependents are blocked when a constraint keeps the clone from
     /// starting, but not merely because no instance can start.
-    fn is_cloned_group_action(&self, ix: ActIx) -> bool {
+    pub(super) fn is_cloned_group_action(&self, ix: ActIx) -> bool {
         let instance = |r: RscIx| self.rscs[r].children.first().map(|i| self.rscs[*i].kind);
         self.is_clone_action(ix)
             && self.actions[ix].rsc.and_then(instance) == Some(ResourceKind::Group)

@@ -10,12 +10,12 @@ use tierce_cib::nvset::NvPairs;
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
-use crate::Error;
 use crate::arena::{NodeIx, RscIx};
 use crate::history::LEFT_RUNNING_ATTR;
 use crate::model::{NodeKind, Role, TicketState};
 use crate::options::NoQuorumPolicy;
 use crate::unpack::UnpackedCluster;
+use crate::{Error, strip_instance_number};
 
 /// The `join` attribute of `node_state`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -226,8 +226,8 @@ impl<'a> UnpackedCluster<'a> {
     fn unmanage_resources_left_running(&mut self, node: NodeIx) {
         let Some(ids) = self.node_attribute(node, LEFT_RUNNING_ATTR) else { return };
         let is_affected = |rsc: &RscIx| {
-            let name = self.rscs[*rsc].id.split(':').next();
-            ids.split(' ').any(|id| id.split(':').next() == name)
+            let name = strip_instance_number(&self.rscs[*rsc].id);
+            ids.split(' ').any(|id| strip_instance_number(id) == name)
         };
         for rsc in self.rscs.keys().filter(is_affected).collect::<Vec<_>>() {
             self.status[rsc].managed = false;

@@ -340,6 +340,7 @@ impl AgentSnapshot {
                 } else {
                     // The ledger has dropped the standby (D6), so only one local step remains. Each
                     // reboot of a standby passes through this state, and must not page anybody.
+                    // `CommitStallTimer` turns a long wait into a driver error.
                     if configured.is_some()
                         && report.primary.as_ref().is_some_and(|lead| lead.synchronous.is_empty())
                     {
@@ -406,6 +407,8 @@ impl AgentSnapshot {
                     format!("{copy_name} would not take {name} over: it is not synchronous yet");
                 let next = if data.max_loss.unit() == Unit::Time {
                     remedy!("wait: {}", Tierce::StatusWatch)
+                } else if data.synchronous.contains_key(copy_name) {
+                    remedy!("wait until it has applied its log; check its load and its locks")
                 } else {
                     remedy!("wait; if it stays so, compare [ticket.data.sites] on all machines")
                 };

@@ -3,6 +3,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod engine_scan;
+mod filters;
 mod primary;
 mod rejoin;
 mod session;
@@ -14,7 +15,7 @@ mod status;
 mod tests;
 mod tools;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
@@ -70,6 +71,7 @@ pub struct Mariadb {
     idle_sessions: RefCell<Vec<Session>>,
     cached_options: RefCell<CachedOptions>,
     process: RefCell<ServerProcess>,
+    is_filter_marker_pending: Cell<bool>,
 }
 
 impl Mariadb {
@@ -144,6 +146,7 @@ impl Mariadb {
         let log_record = log_record.await.context(LOG_RECORD_FILE)?;
         self.restore_row_cache().await;
         let mut status = session.status().await?;
+        status.was_filtered = self.update_filter_marker(&status).await?;
         let first_log = sibling(&status.log_basename, "000001");
         let log_created_at = blocking(move || {
             let mut time = [0; 4];
@@ -169,6 +172,9 @@ impl Mariadb {
         }
         if let Some(problem) = self.cached_options.borrow().options.boot_problem() {
             return Ok(Some(problem.to_owned()));
+        }
+        if let Some(problem) = self.cached_options.borrow().options.filter_problem() {
+            return Ok(Some(problem));
         }
         session.find_problem(self.spec.local_copy.as_str(), &self.settings.user).await
     }
@@ -245,6 +251,7 @@ impl Driver for Mariadb {
             idle_sessions: RefCell::default(),
             cached_options: RefCell::default(),
             process: RefCell::default(),
+            is_filter_marker_pending: Cell::default(),
         })
     }
 
@@ -272,11 +279,13 @@ impl Driver for Mariadb {
     async fn check(&self) -> Result<Vec<String>> {
         let options = self.settings.read_options().await?;
         let mut problems = BTreeSet::from_iter(options.boot_problem().map(str::to_owned));
+        problems.extend(options.filter_problem());
         let server = self.with_session(async |session| {
             problems.extend(self.find_problem(session).await?);
             problems.extend(session.run(&[DUMP_PROBLEMS]).await?.all("problem").to_vec());
-            ensure!(!session.status().await?.has_filter, FILTER_PROBLEM);
-            Ok(())
+            let status = session.status().await?;
+            ensure!(!status.has_filter, FILTER_PROBLEM);
+            status.ensure_unfiltered()
         });
         let errors = [
             server.await.err().filter(|error| !is_not_listening(error) && !is_busy(error)),
@@ -305,7 +314,8 @@ impl Driver for Mariadb {
                 self.process.borrow_mut().engine_scan.start_if_due(&self.settings);
             }
             // A failed write must not prevent the repairs below.
-            let saved = self.record_domains(&status).await.and(self.save_row_cache().await);
+            let saved =
+                self.save_row_cache().await.and(self.record_domains(session, &status).await);
             // After a restart, acknowledged commits may be only in the relay log. The copy cannot
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);

@@ -88,12 +88,23 @@ impl Mariadb {
     }
 
     /// The server keeps no trace of a deleted domain, so only this record can reveal one.
-    pub(crate) async fn record_domains(&self, status: &ServerStatus) -> Result<()> {
+    pub(crate) async fn record_domains(
+        &self,
+        session: &mut Session,
+        status: &ServerStatus,
+    ) -> Result<()> {
         let created_at = status.log_created_at.unwrap_or(0);
         let mut record = status
             .log_record
             .clone()
             .unwrap_or_else(|| LogRecord { created_at, ..LogRecord::default() });
+        if record.lacks_unsynced_domain(status) {
+            if status.semi_sync.overdue_query_id.is_some() {
+                return Ok(()); // the statement below could wait for a lost standby
+            }
+            // This takes the log's lock, which a commit holds from its GTID until it is on disk.
+            session.run(&["show master status"]).await?;
+        }
         if record.raise_min_sequences(status) {
             self.write_log_record(record).await?;
         }
@@ -203,6 +214,10 @@ impl Mariadb {
                 &format!("set global rpl_semi_sync_master_enabled = {was_waiting}"),
             ];
             session.run(&statements).await?;
+        }
+        if status.was_filtered {
+            // The operator has accepted the loss, so this copy now defines the data.
+            self.remove_filter_marker().await?;
         }
         // The standby's sessions would be read-only for ever.
         session.run(&["set global tx_read_only = 0"]).await?;

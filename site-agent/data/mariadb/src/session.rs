@@ -225,6 +225,8 @@ impl Session {
             "select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
                 @@log_bin_basename log,
                 @@global.gtid_domain_id domain, @@max_connections max_connections,
+                @@slave_skip_errors slave_skip_errors, @@slave_exec_mode slave_exec_mode,
+                @@replicate_events_marked_for_skip replicate_events_marked_for_skip,
                 concat(@@replicate_do_db, @@replicate_ignore_db, @@replicate_do_table,
                     @@replicate_ignore_table, @@replicate_wild_do_table,
                     @@replicate_wild_ignore_table, @@replicate_rewrite_db) filter",

@@ -127,6 +127,14 @@ impl Options {
         self.0.get(name).map(String::as_str)
     }
 
+    /// An option for one connection has the form `CONNECTION.NAME`.
+    pub(crate) fn filter_problem(&self) -> Option<String> {
+        let (name, _) = self.0.iter().find(|(name, value)| {
+            crate::filters::is_filter(name.rsplit('.').next().unwrap_or_default(), value)
+        })?;
+        Some(format!("remove {name} from its option files: filters lose writes"))
+    }
+
     pub(crate) fn boot_problem(&self) -> Option<&'static str> {
         let is_on = |name| {
             matches!(self.get(name).map(str::to_lowercase).as_deref(), Some("on" | "1" | "true"))

@@ -11,7 +11,7 @@ use crate::Mariadb;
 use crate::primary::DISABLE_SEMI_SYNC;
 use crate::session::{Session, quote};
 use crate::settings::{Options, split_address};
-use crate::status::{FILTER_PROBLEM, GtidPosition, RelayLogScan};
+use crate::status::{FILTER_PROBLEM, GtidPosition, RelayLogScan, SKIPPED_EVENTS_PROBLEM};
 use crate::tools::{run_piped, tool_with_options};
 
 /// What happens to a standby's clients when its applier makes no progress, as behind their locks.
@@ -77,10 +77,14 @@ impl Mariadb {
         session: &mut Session,
         readers: ReaderPolicy,
     ) -> Result<()> {
-        let status = session.status().await?;
+        let status = self.read_status(session).await?;
         ensure!(status.is_read_only, "it is a primary");
-        let Some(source) = status.source else { return Ok(()) };
-        ensure!(!status.has_filter, FILTER_PROBLEM);
+        let Some(source) = &status.source else { return Ok(()) };
+        // A diverged copy applies nothing below, and must stop acknowledging commits.
+        if !status.was_filtered {
+            ensure!(!status.has_filter, FILTER_PROBLEM);
+            status.ensure_unfiltered()?;
+        }
         ensure!(status.source_count == 1, "it replicates from several sources");
         let name = quote(&source.name);
         session.run(&[DISABLE_SEMI_SYNC, &format!("stop slave {name} io_thread")]).await?;
@@ -145,10 +149,16 @@ impl Mariadb {
             !extra.to_ascii_lowercase().contains("master_delay"),
             "remove master_delay from params.master-options: a delayed standby cannot take over"
         );
+        ensure!(
+            !["server_ids", "domain_ids"].into_iter().any(|ids| extra.to_lowercase().contains(ids)),
+            "remove the lists of ids from params.master-options: filters lose writes"
+        );
         let login = self.read_login().await?;
         self.stop_following(session, ReaderPolicy::Wait).await?;
-        let status = session.status().await?;
+        let status = self.read_status(session).await?;
+        ensure!(!status.was_filtered, SKIPPED_EVENTS_PROBLEM);
         ensure!(!status.has_filter, FILTER_PROBLEM);
+        status.ensure_unfiltered()?;
         ensure!(!status.has_errant_domain(), "it must be reseeded: it has writes of its own");
         let is_log_newer = status.logged.offset() > status.applied.offset();
         let newest = if is_log_newer { "@@gtid_binlog_pos" } else { "@@gtid_slave_pos" };
@@ -170,6 +180,8 @@ impl Mariadb {
         ];
         session.run(&statements).await?;
         self.sync_info_files().await?;
+        // The filters of a name outlive `RESET SLAVE ALL`, and show only once it is in use again.
+        session.status().await?.ensure_unfiltered()?;
         session.run(&[&format!("start slave {name}")]).await?;
         // The receiver counts as running before the primary has accepted its position.
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -19,6 +19,8 @@ pub(crate) const RESET_GAP: u64 = 1_000_000_000_000;
 /// A filter leaves transactions out, but the positions still count them.
 pub(crate) const FILTER_PROBLEM: &str =
     "remove its replicate_* and binlog_*_db filters, and restart it: they lose writes";
+pub(crate) const SKIPPED_EVENTS_PROBLEM: &str = "it may lack writes, because it has replicated \
+    with filters or skipped events; only a reseed repairs that";
 
 /// The values in some result sets, by column name and then by row. NULL is the empty string.
 #[derive(Debug, Default)]
@@ -210,6 +212,15 @@ impl LogRecord {
         format!("{created_at} {base_offset} {is_renumbering} {}\n", domains.join(" "))
     }
 
+    /// Returns true if a power cut could still erase a new domain, which would then look deleted.
+    /// The status of a read-only server has already waited for the disk.
+    pub(crate) fn lacks_unsynced_domain(&self, status: &ServerStatus) -> bool {
+        !status.is_read_only
+            && status.committing_count > 0
+            && status.logged.0.len() > 1
+            && status.logged.0.keys().any(|domain| !self.min_sequences.contains_key(domain))
+    }
+
     /// Returns whether they have changed.
     pub(crate) fn raise_min_sequences(&mut self, status: &ServerStatus) -> bool {
         if status.logged.0.len() < 2 {
@@ -231,6 +242,8 @@ impl LogRecord {
 pub(crate) struct ReplicationSource {
     pub name: String,
     pub is_applying: bool,
+    /// The connection has been active since its creation or the server's start.
+    pub has_run: bool,
     pub is_streaming: bool,
     pub uses_gtid: bool,
     /// `MASTER_DELAY` is set.
@@ -252,6 +265,9 @@ impl ReplicationSource {
         Ok(Self {
             name: columns.text("Connection_name").to_owned(),
             is_applying,
+            has_run: is_applying
+                || columns.text("Slave_IO_Running") == "Yes"
+                || columns.text("Executed_log_entries") != "0",
             is_streaming: is_applying
                 && columns.text("Slave_IO_Running") == "Yes"
                 && columns.text("Rpl_semi_sync_slave_status") == "ON",
@@ -294,11 +310,16 @@ pub(crate) struct ServerStatus {
     /// The offset of the timeline's first transaction.
     timeline_start: u64,
     /// This server has begun the timeline.
-    owns_timeline: bool,
+    pub owns_timeline: bool,
     pub committed_proof: String,
     /// One of the driver's own writes is under way.
     pub is_locked: bool,
+    /// The binary log or the unnamed connection has a filter.
     pub has_filter: bool,
+    /// A setting with which an existing connection, or each one, skips or rewrites events.
+    pub replication_filter: Option<&'static str>,
+    /// The copy has replicated with such a setting. It comes from a file.
+    pub was_filtered: bool,
     is_full: bool,
     pub semi_sync: SemiSyncStatus,
     pub replica_hosts: Vec<String>,
@@ -338,6 +359,8 @@ impl ServerStatus {
             committed_proof: columns.text("proof").to_owned(),
             is_locked: columns.flag("locked")?,
             has_filter: filters.iter().any(|name| !columns.text(name).is_empty()),
+            replication_filter: crate::filters::find_filter(columns),
+            was_filtered: false,
             is_full: columns.number::<u64>("Threads_connected")?
                 >= columns.number::<u64>("max_connections")?,
             semi_sync: SemiSyncStatus {
@@ -418,7 +441,9 @@ impl ServerStatus {
             && logged > self.timeline_start
             // A `follow` that comes before the next poll makes both equal.
             && logged >= applied;
-        let (timeline, offset) = if let Some(offset) = self.offset_after_reset() {
+        let (timeline, offset) = if self.was_filtered {
+            (0, logged)
+        } else if let Some(offset) = self.offset_after_reset() {
             (self.timeline, offset)
         } else if has_errant_writes || self.has_errant_domain() || self.was_log_reset() {
             (0, logged)
@@ -448,6 +473,8 @@ impl ServerStatus {
     fn problem(&self) -> Option<&'static str> {
         if self.semi_sync.is_enabled && self.semi_sync.client_count > 1 {
             Some("a replica outside of Tierce acknowledges commits; switch its semi-sync off")
+        } else if self.was_filtered {
+            Some(SKIPPED_EVENTS_PROBLEM)
         } else if self.was_log_reset() {
             Some("RESET MASTER has erased its binary log, or a GTID domain was deleted")
         } else if self.is_read_only
@@ -469,7 +496,10 @@ impl ServerStatus {
             health: if self.is_full { StoreHealth::Busy } else { StoreHealth::Serving },
             system_id: self.identity.clone(),
             position: Some(position),
-            problem: self.problem().map(str::to_owned),
+            problem: self
+                .problem()
+                .map(str::to_owned)
+                .or_else(|| self.ensure_unfiltered().err().map(|error| error.to_string())),
             ..StoreObservation::default()
         };
         let waits = semi_sync.is_enabled

@@ -27,6 +27,7 @@ fn observe(changes: &str) -> Option<StoreObservation> {
     let mut status = ServerStatus::parse(&columns).ok()?;
     status.log_record = LogRecord::parse(columns.text("record"));
     status.log_created_at = columns.number("created").ok();
+    status.was_filtered = status.may_have_skipped_events(|name| name == "rome");
     Some(status.to_observation(&[&"rome".parse().unwrap()]))
 }
 
@@ -54,6 +55,12 @@ fn position_counts_only_what_the_copy_surely_has() {
         ("stopped applier", STANDBY, "Slave_SQL_Running=No", 3, 50),
         ("written by root", STANDBY, "logged=0-2-50", 0, 50),
         ("written just before a follow", STANDBY, "logged=0-2-50;applied=0-2-50", 0, 50),
+        ("table filter", STANDBY, "Replicate_Ignore_Table=a.b", 0, 50),
+        ("domain filter", STANDBY, "Replicate_Ignore_Domain_Ids=0", 0, 50),
+        ("skips conflicts", STANDBY, "slave_exec_mode=IDEMPOTENT", 0, 50),
+        ("skips nothing", STANDBY, "slave_exec_mode=STRICT;Skip_Counter=0", 3, 49),
+        ("never ran", STANDBY, "Skip_Counter=1;Slave_SQL_Running=No;Executed_log_entries=0", 3, 50),
+        ("foreign source", "", "read_only=1;Connection_name=old;Replicate_Do_DB=a", 3, 50),
         ("reset standby", STANDBY, "created=8", 0, 50),
     ] {
         let position = observe(&format!("{role};{changes}")).unwrap().position;
@@ -86,6 +93,13 @@ fn standby_is_synchronous_only_with_a_current_proof() {
 }
 
 #[test]
+fn option_files_must_have_no_filter() {
+    assert!(Options::parse("--paris.replicate-ignore-db=a").filter_problem().is_some());
+    assert!(Options::parse("--slave-skip-errors=1062").filter_problem().is_some());
+    assert!(Options::parse("--slave-skip-errors=off").filter_problem().is_none());
+}
+
+#[test]
 fn delayed_standby_must_follow_again() {
     let connected = format!("{STANDBY};Slave_IO_Running=Yes;Rpl_semi_sync_slave_status=ON");
     assert!(observe(&format!("{connected};SQL_Delay=0")).unwrap().streaming);
@@ -107,7 +121,9 @@ fn log_record_keeps_deleted_domains_and_omits_unsynced_commits() {
     let columns = parse_columns(&format!("{PRIMARY};logged=0-1-50,2-1-9;committing=2"));
     let status = ServerStatus::parse(&columns).unwrap();
     let mut record = LogRecord::parse("7 0 false 1:2").unwrap();
+    assert!(record.lacks_unsynced_domain(&status));
     assert!(record.raise_min_sequences(&status));
+    assert!(!record.lacks_unsynced_domain(&status));
     assert!(!record.raise_min_sequences(&status));
     assert_eq!(record.encode(), "7 0 false 0:48 1:2 2:7\n");
 }

@@ -38,6 +38,7 @@ pub(crate) async fn find_problems(
     ] {
         problems.insert(kind, session.value(sql).await?);
     }
+    problems.extend(session.find_hba_error().await.map(|text| (WarningKind::Promotion, text)));
     problems.retain(|_, text| !text.is_empty());
     Ok(problems)
 }

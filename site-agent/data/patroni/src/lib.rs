@@ -79,6 +79,8 @@ pub struct Patroni {
     archive_task: ArchiveTask,
     /// What the last `reconcile` has found.
     warnings: RefCell<StoreWarnings>,
+    /// Set while a reset would acknowledge commits without a standby, so that none may count (D6).
+    fallback_problem: RefCell<Option<String>>,
     readiness: RefCell<ReadinessTracker>,
     /// When Patroni last answered without a problem.
     healthy_at: Cell<Option<Instant>>,
@@ -114,6 +116,11 @@ impl Patroni {
     /// Exists from `follow` until `detach`.
     fn following_marker(&self) -> PathBuf {
         self.directory.0.beside("following")
+    }
+
+    /// Its modification time tells the observer of a start, which runs in another process.
+    fn start_marker(&self) -> PathBuf {
+        self.directory.0.beside("started")
     }
 
     fn rest_client(&self, timeout: Duration) -> Result<RestClient> {
@@ -162,8 +169,19 @@ impl Patroni {
     async fn reconcile_fallback(&self) -> Result<()> {
         let (server, config) = (self.server(), PatroniConfig::load(self.config_file())?);
         let main_file = config.server_config_file(&server.directory);
-        fallback::reconcile(&server, &main_file).await?;
-        fallback::install(&server, &main_file, &config.base_config_file(&server.directory)).await
+        let base_file = config.base_config_file(&server.directory);
+        let written = fallback::reconcile(&server, &main_file).await;
+        let remedy = fallback::install(&server, &main_file, &base_file).await?;
+        self.fallback_problem
+            .replace(remedy.map(|text| format!("ALTER SYSTEM RESET could lose commits; {text}")));
+        self.check_fallback().and(written)
+    }
+
+    fn check_fallback(&self) -> Result<()> {
+        match self.fallback_problem.borrow().as_deref() {
+            Some(problem) => bail!("{problem}"),
+            None => Ok(()),
+        }
     }
 
     async fn read_cluster(&self, timeout: Duration) -> Result<(Cluster, DynamicConfig)> {
@@ -268,7 +286,9 @@ impl Patroni {
     async fn await_start(&self, timeout: Duration) -> Result<()> {
         let has_started = wait_until(timeout, async || self.server().is_running().await).await?;
         if has_started {
-            self.readiness.borrow_mut().record_start();
+            let marker = self.start_marker();
+            // Only a diagnosis depends on the marker.
+            let _ = blocking(move || Ok(std::fs::write(marker, "")?)).await;
             return Ok(());
         }
         // A slow start is no failure, which would keep the primary off this node for a minute.
@@ -315,6 +335,7 @@ impl Driver for Patroni {
             status_reader: StatusReader::default(),
             archive_task: ArchiveTask::default(),
             warnings: RefCell::default(),
+            fallback_problem: RefCell::default(),
             readiness: RefCell::default(),
             healthy_at: Cell::default(),
             unreachable_offset: Cell::default(),
@@ -334,12 +355,18 @@ impl Driver for Patroni {
         if self.hangs_in_shutdown().await? {
             return Ok(StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() });
         }
+        if let Ok(time) = self.start_marker().metadata().and_then(|file| file.modified()) {
+            self.readiness.borrow_mut().record_start(time);
+        }
         let others = self.spec.other_copies().count();
         let mut observation = self
             .status_reader
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
         observation.warnings.extend(self.warnings.borrow().clone());
+        if self.fallback_problem.borrow().is_some() {
+            fallback::mark_unproven(&mut observation, &self.spec.local_copy);
+        }
         let file_problem = self.file_problems().into_iter().next();
         self.readiness.borrow_mut().annotate(&mut observation, file_problem.clone().or(blocker));
         let problem = file_problem.or(problem).or(observation.problem);
@@ -578,7 +605,20 @@ impl Driver for Patroni {
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
-        synchronous::synchronize(&self.server(), &self.session().await?, standbys).await
+        let session = self.session().await?;
+        // A promotion and the removal of the last standby must succeed without the fallback.
+        if standbys.is_empty() || session.query_bool("pg_is_in_recovery()").await? {
+            return synchronous::synchronize(&self.server(), &session, standbys).await;
+        }
+        let names: String = session.value("show synchronous_standby_names").await?;
+        if self.check_fallback().is_err() && names == synchronous::format_names(standbys) {
+            // The agent repeats this call at each poll, which cancels its calls of `reconcile`.
+            let _ = self.reconcile().await;
+            self.check_fallback()?;
+        }
+        synchronous::synchronize(&self.server(), &session, standbys).await?;
+        let _ = self.reconcile_fallback().await; // `reconcile` reports a failure
+        self.check_fallback()
     }
 
     async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {

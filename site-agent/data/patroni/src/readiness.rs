@@ -2,6 +2,8 @@
 //!
 //! A blocker is only a warning. It refuses a planned move, but a failover is still tried.
 
+use std::time::SystemTime;
+
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
 use ureq::http::{Method, StatusCode};
 
@@ -17,26 +19,27 @@ pub(crate) struct ReadinessTracker {
     /// Comes from `reconcile`, because silent hosts would delay each observation.
     pub(crate) unhealthy_etcd_url: Option<String>,
     is_starting: bool,
+    started_at: Option<SystemTime>,
     ended_starts: u8,
 }
 
 impl ReadinessTracker {
     /// A server that fails may not live until the next observation.
-    pub(crate) fn record_start(&mut self) {
-        self.is_starting = true;
+    pub(crate) fn record_start(&mut self, time: SystemTime) {
+        self.is_starting |= self.started_at.replace(time) != Some(time);
     }
 
     /// Leaves role and health alone, because failovers rest on them.
     pub(crate) fn annotate(&mut self, observation: &mut StoreObservation, blocker: Option<String>) {
         match observation.role {
             CopyRole::Standby => (self.is_starting, self.ended_starts) = (false, 0),
-            CopyRole::Starting => self.record_start(),
+            CopyRole::Starting => self.is_starting = true,
             CopyRole::Stopped => {
                 let ended_starts = self.ended_starts.saturating_add(u8::from(self.is_starting));
-                *self = Self { ended_starts, ..Self::default() };
+                *self = Self { started_at: self.started_at, ended_starts, ..Self::default() };
             }
             CopyRole::Unknown => {}
-            _ => *self = Self::default(),
+            _ => *self = Self { started_at: self.started_at, ..Self::default() },
         }
         let url = self.unhealthy_etcd_url.as_ref();
         let etcd =
@@ -95,6 +98,15 @@ mod tests {
         tracker.unhealthy_etcd_url = Some(String::new());
         assert_eq!(observe(&mut tracker, CopyRole::Standby).warnings.len(), 1);
         assert!(observe(&mut tracker, CopyRole::Primary).warnings.is_empty());
+    }
+
+    #[test]
+    fn each_unobserved_start_counts_once() {
+        let mut tracker = ReadinessTracker::default();
+        for second in [1, 1, 1, 2, 3] {
+            tracker.record_start(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second));
+            assert_eq!(observe(&mut tracker, CopyRole::Stopped).problem.is_some(), second == 3);
+        }
     }
 
     #[test]

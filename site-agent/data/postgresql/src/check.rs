@@ -140,6 +140,9 @@ impl Postgresql {
             problems.push(format!("{user} must be able to write Tierce's settings into {folder}"));
         }
         problems.extend(self.find_configuration_error().await);
+        if let Ok(session) = self.server.connect().await {
+            problems.extend(session.find_hba_error().await);
+        }
         problems.extend(self.find_local_login_error().await);
         problems.extend(self.find_remote_login_error(self.spec.other_copies()).await);
         if let Ok(session) = self.server.connect().await

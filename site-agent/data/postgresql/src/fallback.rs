@@ -5,7 +5,9 @@
 
 use std::path::Path;
 
-use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_driver_api::{Result, ensure};
+use tierce_ticket::data::{CopyRole, StandbyId, StandbyName, StoreObservation};
+use tierce_ticket::ids::CopyName;
 
 use crate::conf_file::{self, AUTO_CONF, Configuration, format_line};
 use crate::server::{LocalServer, NO_TICKET};
@@ -35,32 +37,71 @@ pub async fn reconcile(server: &LocalServer, main_file: &Path) -> Result<()> {
 }
 
 /// Includes the fallback at the end of `base_file`, for a `main_file` that Patroni owns. Does
-/// nothing unless commits wait for a standby.
+/// nothing unless commits wait for a standby. Returns the remedy if a reset would not uncover it.
 ///
 /// # Errors
 ///
-/// Fails if `base_file` cannot be written, or if `main_file` overrides the fallback.
-pub async fn install(server: &LocalServer, main_file: &Path, base_file: &Path) -> Result<()> {
+/// Fails if the configuration cannot be read.
+pub async fn install(
+    server: &LocalServer,
+    main_file: &Path,
+    base_file: &Path,
+) -> Result<Option<String>> {
     let all = Configuration::read(main_file, &server.directory)?;
     // Patroni preserves the original `postgresql.conf` only if the base file does not exist yet.
     if !awaits_standby(&all) || !base_file.exists() {
-        return Ok(());
+        return Ok(None);
     }
     let file = server.helper.runtime_dir().await?.join(FALLBACK_FILE);
     let include = format_line("include_if_exists", &file.to_string_lossy());
-    conf_file::edit(base_file, |text| {
+    // Only the effect counts, because the operator may have written the line.
+    let _ = conf_file::edit(base_file, |text| {
         // A seed brings the line of another copy.
         let mut kept = conf_file::without(text, |_, line| line.contains(FALLBACK_FILE));
         kept.extend(include.bytes());
         kept
     })
-    .await
-    .with_context(|| format!("end {} with: {}", base_file.display(), include.trim_end()))?;
-    let is_overridden =
-        all.0.iter().any(|entry| entry.name == SYNCHRONOUS_STANDBYS && entry.file == main_file);
-    ensure!(
-        !is_overridden,
-        "remove synchronous_standby_names from Patroni's parameters: a reset would apply it"
-    );
-    Ok(())
+    .await;
+    let mut all = Configuration::read(main_file, &server.directory)?;
+    all.0.retain(|entry| !entry.file.ends_with(AUTO_CONF));
+    // Patroni rewrites its file in place.
+    ensure!(!all.0.is_empty(), "{} is empty", main_file.display());
+    Ok(match all.entry(SYNCHRONOUS_STANDBYS) {
+        Some(entry) if entry.file == file => None,
+        Some(entry) if entry.file == main_file => {
+            Some("remove synchronous_standby_names from Patroni's parameters".to_owned())
+        }
+        _ if !file.metadata().is_ok_and(|metadata| metadata.len() > 0) => {
+            Some(format!("make room for {}", file.display()))
+        }
+        _ => Some(format!("end {} with: {}", base_file.display(), include.trim_end())),
+    })
+}
+
+/// For a primary without the fallback. Replaces the awaited standbys with a name that no copy has,
+/// so that the ledger drops them. That name counts as connected if they all are.
+pub fn mark_unproven(observation: &mut StoreObservation, local_copy: &CopyName) {
+    if observation.role == CopyRole::Primary && !observation.synchronous.is_empty() {
+        // The policy `wait` would make commits wait for a name of another site.
+        let unproven = StandbyName { copy: local_copy.clone(), id: Some(StandbyId(0)) };
+        if observation.synchronous.iter().all(|name| observation.replicas.contains_key(name)) {
+            observation.replicas.insert(unproven.clone(), 0);
+        }
+        observation.synchronous = [unproven].into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unproven_primary_awaits_no_name_of_another_site() {
+        let local_copy: CopyName = "paris".parse().unwrap();
+        let mut primary =
+            StoreObservation { role: CopyRole::Primary, ..StoreObservation::default() };
+        primary.synchronous.insert("rome".parse().unwrap());
+        mark_unproven(&mut primary, &local_copy);
+        assert!(primary.synchronous.iter().map(|name| &name.copy).eq([&local_copy]));
+    }
 }

@@ -69,6 +69,8 @@ pub struct Postgresql {
     unreachable_offset: Cell<Option<u64>>,
     /// The position at which `detach` last stopped the server, to lower its limits.
     restarted_at_offset: Cell<u64>,
+    /// The server was stopped for its recovery target, and has not been seen without one since.
+    has_stopped_for_target: Cell<bool>,
     /// The coming planned demotion must write lowered limits into the log.
     has_limits_to_log: Cell<bool>,
     /// Since the last `follow`, this standby was seen to have all failover slots of its upstream.
@@ -115,6 +117,7 @@ impl Driver for Postgresql {
             archived_timeline: Cell::default(),
             unreachable_offset: Cell::default(),
             restarted_at_offset: Cell::default(),
+            has_stopped_for_target: Cell::default(),
             has_limits_to_log: Cell::default(),
             has_upstream_slots: Cell::default(),
             checkpointed_timeline: Cell::default(),
@@ -136,7 +139,7 @@ impl Driver for Postgresql {
         let other_copies = self.spec.other_copies().count();
         let mut observation =
             self.status_reader.observe(server, other_copies, find_upstream).await?;
-        self.crash_tracker.borrow_mut().annotate(&mut observation);
+        self.crash_tracker.borrow_mut().annotate(&mut observation, || self.log_cursor());
         if let Some(status) = standby {
             let name = self.standby_name(&status).await?;
             observation.standby_id = name.id;

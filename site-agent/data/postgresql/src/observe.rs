@@ -211,6 +211,9 @@ impl StatusReader {
             Ok((status, timeline)) => {
                 let mut observation = status.to_observation(timeline, other_copies);
                 observation.upstream = observation.position.and_then(|_| upstream(&status));
+                if let Some(text) = find_missing_socket(server) {
+                    observation.warnings.insert(WarningKind::Promotion, text);
+                }
                 if status.is_standby && lacks_room_for_promotion(server, status.segment_bytes) {
                     observation.health = StoreHealth::Stuck;
                     observation.problem = Some("the disk of pg_wal is full".to_owned());
@@ -259,6 +262,14 @@ async fn reuse_or(
     let session = connect.await?;
     kept.replace(Some(session.clone()));
     Ok(session)
+}
+
+/// The kept sessions outlive the socket's file, but a change of role needs new ones.
+fn find_missing_socket(server: &LocalServer) -> Option<String> {
+    let lock = server.lock_file().filter(|lock| lock.socket_dir.starts_with('/'))?;
+    let path = format!("{}/.s.PGSQL.{}", lock.socket_dir, lock.port);
+    matches!(fs::exists(&path), Ok(false))
+        .then(|| format!("its socket {path} is gone; stop the server, and Tierce starts it again"))
 }
 
 /// A promotion copies one segment, and writes a few small files. The probe of the storage misses

@@ -50,6 +50,22 @@ pub(crate) struct UnloggedTableScan {
     /// Also set during the pause after a scan.
     has_task: Cell<bool>,
     problem: RefCell<Option<String>>,
+    has_failed: Cell<bool>,
+    failure_warning: RefCell<Option<String>>,
+}
+
+impl UnloggedTableScan {
+    /// A single failure is normal during a restart. No failure hides a table that was found.
+    fn record(&self, result: Result<Option<String>>) {
+        let had_failed = self.has_failed.replace(result.is_err());
+        let error = result.as_ref().err().filter(|_| had_failed);
+        self.failure_warning.replace(
+            error.map(|error| format!("the scan for unlogged tables keeps failing: {error:#}")),
+        );
+        if let Ok(problem) = result {
+            self.problem.replace(problem);
+        }
+    }
 }
 
 impl Postgresql {
@@ -62,9 +78,7 @@ impl Postgresql {
             tokio::task::spawn_local(async move {
                 let started_at = Instant::now();
                 let query = async { find_unlogged_table_problem(&server.connect().await?).await };
-                if let Ok(Ok(problem)) = timeout(SCAN_TIMEOUT, query).await {
-                    scan.problem.replace(problem);
-                }
+                scan.record(timeout(SCAN_TIMEOUT, query).await.unwrap_or_else(|e| Err(e.into())));
                 let pause = started_at.elapsed() * SCAN_PAUSE_FACTOR;
                 sleep(pause.clamp(MIN_SCAN_INTERVAL, Duration::from_mins(5))).await;
                 scan.has_task.set(false);
@@ -94,17 +108,20 @@ impl Postgresql {
         let settings: String = session.value(FIND_SETTINGS_ERROR).await?;
         let is_locked =
             session.query_bool("current_setting('allow_alter_system', true) = 'off'").await?;
+        let hba_error = session.find_hba_error().await;
         let obstacle = Some(settings)
             .filter(|text| !text.is_empty())
             .or(local)
+            .or(hba_error)
             .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()))
             .or_else(|| self.poll_unlogged_table_scan());
 
         let directory = self.server.directory.clone();
         let layout = blocking(move || Ok(rejoin::layout_problems(&directory).pop())).await?;
         let latent = find_latent_problems(&self.operator_configuration()?).pop();
+        let scan_failure = self.unlogged_table_scan.failure_warning.borrow().clone();
         self.set_warning(WarningKind::Promotion, obstacle);
-        self.set_warning(WarningKind::Other, remote.or(layout).or(latent));
+        self.set_warning(WarningKind::Other, remote.or(layout).or(latent).or(scan_failure));
         Ok(())
     }
 
@@ -151,4 +168,20 @@ pub(crate) fn parse_rejection(error: &str) -> Option<&str> {
         .iter()
         .any(|word| reason.contains(word))
         .then(|| reason.trim_start_matches("FATAL:").trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_driver_api::anyhow;
+
+    use super::UnloggedTableScan;
+
+    #[test]
+    fn repeated_scan_failure_warns_until_a_success() {
+        let scan = UnloggedTableScan::default();
+        for (fails, warns) in [(true, false), (true, true), (false, false)] {
+            scan.record(if fails { Err(anyhow!("timeout")) } else { Ok(None) });
+            assert_eq!(scan.failure_warning.borrow().is_some(), warns);
+        }
+    }
 }

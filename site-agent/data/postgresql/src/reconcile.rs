@@ -30,6 +30,9 @@ impl Postgresql {
     pub(crate) async fn reconcile_server(&self) -> Result<()> {
         let session = self.session().await?;
         let status = ServerStatus::query(&session).await?;
+        if status.is_standby {
+            self.reject_recovery_target(&session).await?;
+        }
         let timeline = status.primary_timeline;
         if self.checkpointed_timeline.replace(timeline) != timeline && timeline.is_some() {
             tokio::task::spawn_local(finish_first_checkpoint(self.server.clone()));

@@ -160,6 +160,16 @@ impl Session {
         Ok(self.value::<String>(&format!("select {condition}")).await? == "t")
     }
 
+    /// Describes a fault of `pg_hba.conf` that would prevent the next start.
+    pub async fn find_hba_error(&self) -> Option<String> {
+        // A line with both a type and an error is harmless, such as `hostssl` without TLS.
+        let sql = "select min('line ' || line_number || coalesce(': ' || error, ''))
+            from pg_hba_file_rules where type is null";
+        let error = self.value::<String>(sql).await.unwrap_or_else(|error| error.to_string());
+        (!error.is_empty() && !self.is_closed())
+            .then(|| format!("the server cannot restart until you correct pg_hba.conf: {error}"))
+    }
+
     /// Has no time limit.
     pub async fn wait_until(&self, condition: &str) -> Result<()> {
         wait_until(Duration::MAX, async || self.query_bool(condition).await).await.map(drop)

@@ -48,19 +48,29 @@ impl LogCursor {
 /// PostgreSQL is ready once it is consistent, so a record that it cannot apply fails no start.
 #[derive(Debug, Default)]
 pub(crate) struct CrashTracker {
-    /// The log since the last start, unless that start has reported an error itself.
+    /// The log since the server was last seen stopped. `start` runs in another process, so the
+    /// tracker has only the observations.
     start_log: Option<LogCursor>,
+    has_run: bool,
     last_error: Option<String>,
 }
 
 impl CrashTracker {
     /// Adds the reason for the last crash. It leaves the role alone, because safety rests on that.
-    pub(crate) fn annotate(&mut self, observation: &mut StoreObservation) {
+    pub(crate) fn annotate(
+        &mut self,
+        observation: &mut StoreObservation,
+        log_cursor: impl FnOnce() -> LogCursor,
+    ) {
         if matches!(observation.role, CopyRole::Primary | CopyRole::Standby | CopyRole::Empty) {
             *self = Self::default();
         }
-        let Some(log) = &self.start_log else { return };
+        let had_run = std::mem::replace(&mut self.has_run, observation.role != CopyRole::Stopped);
         if observation.role == CopyRole::Stopped {
+            // A start that fails at once reports its own error.
+            let Some(log) = self.start_log.replace(log_cursor()).filter(|_| had_run) else {
+                return;
+            };
             self.last_error = Some(log.last_error());
         }
         if let Some(error) = &self.last_error
@@ -137,7 +147,6 @@ impl Postgresql {
         if server.is_running().await? {
             return Ok(());
         }
-        self.crash_tracker.borrow_mut().start_log = None;
         // A changed file belongs to a server that somebody else is starting.
         if old_lock.is_some() && old_lock == std::fs::read(&lock_file).ok() {
             // After a reboot, another process may have the number in this file.
@@ -173,7 +182,6 @@ impl Postgresql {
             let error = self.find_configuration_error().await;
             bail!("PostgreSQL does not start: {}", error.unwrap_or_else(|| log.last_error()));
         }
-        self.crash_tracker.borrow_mut().start_log = Some(log);
         Ok(())
     }
 
@@ -224,8 +232,10 @@ mod tests {
     fn crash_is_reported_until_the_standby_has_replayed_its_log() {
         use CopyRole::{Standby, Starting, Stopped, Unknown};
         use StoreHealth::{Busy, Serving};
-        let mut tracker = CrashTracker { start_log: Some(LogCursor(Vec::new())), last_error: None };
+        let mut tracker = CrashTracker::default();
         for (role, health, expected) in [
+            (Stopped, Serving, (Serving, false)),
+            (Stopped, Serving, (Serving, false)),
             (Starting, Serving, (Serving, false)),
             (Stopped, Serving, (Serving, true)),
             (Starting, Serving, (Serving, true)),
@@ -235,7 +245,7 @@ mod tests {
             (Stopped, Serving, (Serving, false)),
         ] {
             let mut observation = StoreObservation { role, health, ..StoreObservation::default() };
-            tracker.annotate(&mut observation);
+            tracker.annotate(&mut observation, || LogCursor(Vec::new()));
             assert_eq!((observation.health, observation.problem.is_some()), expected, "{role:?}");
             assert_eq!(observation.role, role);
         }

@@ -8,7 +8,7 @@ use tierce_ticket::data::StandbyName;
 use crate::server::LocalServer;
 use crate::session::Session;
 
-pub(crate) fn format_names(standbys: &BTreeSet<StandbyName>) -> String {
+pub fn format_names(standbys: &BTreeSet<StandbyName>) -> String {
     if standbys.is_empty() {
         return String::new();
     }

@@ -17,6 +17,7 @@ use crate::lsn::Lsn;
 use crate::observe::ServerStatus;
 use crate::remote::{NETWORK_TIMEOUTS, RemoteServer};
 use crate::session::Session;
+use crate::settings::RECOVERY_TARGETS;
 use crate::slots::{CAN_SYNC_SLOTS, slot_name};
 
 const STREAM_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -118,9 +119,38 @@ impl Postgresql {
         Ok(())
     }
 
+    /// A standby can promote itself at a recovery target, and only a start clears one. Returns true
+    /// if it has stopped the server, which the agent then starts. It does so only once.
+    async fn stop_for_recovery_target(&self, session: &Session) -> Result<bool> {
+        let targets = RECOVERY_TARGETS.map(|name| format!("current_setting('{name}')"));
+        let condition = format!("pg_is_in_recovery() and concat({}) <> ''", targets.join(", "));
+        let has_target = session.query_bool(&condition).await?;
+        let must_stop = has_target && !self.has_stopped_for_target.get();
+        if must_stop {
+            self.crash_tracker.take();
+            self.server.stop(STANDBY_STOP_TIMEOUT).await?;
+        }
+        self.has_stopped_for_target.set(has_target);
+        Ok(must_stop)
+    }
+
+    /// Fails if a standby has a recovery target, after ending its supply of log.
+    pub(crate) async fn reject_recovery_target(&self, session: &Session) -> Result<()> {
+        let has_stopped = self.stop_for_recovery_target(session).await?;
+        ensure!(!has_stopped, "it restarts to clear its recovery target");
+        if self.has_stopped_for_target.get() {
+            if self.write_upstream_file("").await? {
+                session.reload_until("primary_conninfo", "").await?;
+            }
+            bail!("remove the recovery target from the server's command line, and stop the server");
+        }
+        Ok(())
+    }
+
     pub(crate) async fn follow_upstream(&self, upstream: &CopyName, address: &str) -> Result<()> {
         let (session, log) = (self.session().await?, self.log_cursor());
         self.install_settings(Some(&session)).await?;
+        self.reject_recovery_target(&session).await?;
         let before = ServerStatus::query(&session).await?;
         let conninfo = format_conninfo(address, &self.standby_name(&before).await?, upstream);
         let is_retry = before.conninfo == conninfo;
@@ -165,6 +195,9 @@ impl Postgresql {
         let session = self.session().await?;
         self.install_settings(Some(&session)).await?;
         self.unreachable_offset.set(None);
+        if self.stop_for_recovery_target(&session).await? {
+            return Ok(());
+        }
         let replay = async {
             self.write_upstream_file("").await?;
             session.reload_until("primary_conninfo", "").await?;

@@ -20,8 +20,8 @@ use tierce_executor::containment::{Containment, UncontainedReason};
 use tierce_executor::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
 use tierce_executor::protection::ProtectionAssessment;
 use tierce_ticket::data::{
-    CopyContext, CopyManager, CopyRole, CopyStep, MaxLoss, PromotionRank, ServiceIntent,
-    StoreObservation, Unit,
+    CopyContext, CopyManager, CopyRole, CopyStep, MaxLoss, NoStandbyPolicy, PromotionRank,
+    ServiceIntent, StoreObservation, Unit,
 };
 use tierce_ticket::ids::{CopyName, TicketName};
 use tokio::sync::mpsc;
@@ -48,6 +48,8 @@ const OUTSIDE_CGROUP_MESSAGE: &str = "it runs outside its cgroup, and may outlas
 const UNENFORCED_LIMIT_MESSAGE: &str =
     "its driver cannot enforce max-loss; write the word about before the amount";
 
+const LONG_STALL_MESSAGE: &str = "its commits still wait for a lost standby; read its server's log";
+
 /// Runs until the copy is removed from this machine's configuration.
 pub(super) async fn run(
     host: CopyHost,
@@ -69,6 +71,7 @@ pub(super) async fn run(
         last_poll: PollSample { started_at: Instant::now(), log_end: u64::MAX },
         max_poll_interval: COPY_POLL_INTERVAL,
         last_elected_at: None,
+        commit_stall_timer: CommitStallTimer::default(),
         move_preparation: JoinSet::new(),
         settings: SettingsReconciler::default(),
     };
@@ -111,9 +114,27 @@ struct CopyTask {
     last_poll: PollSample,
     max_poll_interval: Duration,
     last_elected_at: Option<Instant>,
+    commit_stall_timer: CommitStallTimer,
     /// Has at most one task.
     move_preparation: JoinSet<()>,
     settings: SettingsReconciler,
+}
+
+/// Status tolerates waiting commits until the copy reports an error. A driver action that succeeds
+/// without an effect yields none, so this limits the wait.
+#[derive(Default)]
+struct CommitStallTimer {
+    started_at: Option<Instant>,
+}
+
+impl CommitStallTimer {
+    /// Returns true if commits have waited for an absent standby longer than its removal may take.
+    fn update(&mut self, now: Instant, observation: &StoreObservation) -> bool {
+        let is_stalled = observation.role == CopyRole::Primary
+            && observation.synchronous.iter().any(|name| !observation.replicas.contains_key(name));
+        self.started_at = is_stalled.then_some(self.started_at.unwrap_or(now));
+        self.started_at.is_some_and(|start| now.duration_since(start) > DRIVER_ACTION_TIMEOUT)
+    }
 }
 
 struct PollSample {
@@ -239,6 +260,12 @@ impl CopyTask {
             && !failed
         {
             self.record_driver_error(&problem);
+            failed = true;
+        }
+        if self.commit_stall_timer.update(Instant::now(), &observation)
+            && self.manager.no_standby_policy == NoStandbyPolicy::GoOn
+        {
+            self.manager.driver_error.get_or_insert_with(|| LONG_STALL_MESSAGE.to_owned());
             failed = true;
         }
         let mut attempted_steps = Vec::new();
@@ -446,7 +473,20 @@ impl CopyTask {
 
 #[cfg(test)]
 mod tests {
-    use super::{RunPhase, has_stop_ended};
+    use super::*;
+
+    #[test]
+    fn only_an_uninterrupted_long_stall_is_an_error() {
+        let (mut timer, start) = (CommitStallTimer::default(), Instant::now());
+        let alone = StoreObservation { role: CopyRole::Primary, ..StoreObservation::default() };
+        let mut stalled = alone.clone();
+        stalled.synchronous.insert("rome".parse().unwrap());
+        let later = start + DRIVER_ACTION_TIMEOUT * 2;
+        assert!(!timer.update(start, &stalled));
+        assert!(timer.update(later, &stalled));
+        assert!(!timer.update(later, &alone));
+        assert!(!timer.update(later, &stalled));
+    }
 
     #[test]
     fn stop_within_an_observation_is_noticed() {

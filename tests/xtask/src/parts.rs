@@ -222,7 +222,7 @@ fn run_shellcheck(cx: &PartContext<'_>) -> Result<()> {
     let scripts = cx.capture_stdout(&mut parse_command(
         "git ls-files -z -- *.sh tests/run .ci/run ras/shell/* deploy/install deploy/package \
          deploy/image deploy/third-party deploy/lsb/* deploy/debian/tierce*.p* \
-         */pre-promote */tierce-root",
+         deploy/tierce-unit-generator */pre-promote */tierce-root",
     ))?;
     cx.run(parse_command("shellcheck -x").args(scripts.split_terminator('\0')))
 }

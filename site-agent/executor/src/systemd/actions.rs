@@ -15,7 +15,7 @@ use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
 use super::unclean_stop::{UncleanStopMarker, restore_failed_state, stop_failure_target};
 use super::unit::{ExecCommand, Unit, mount_point};
-use super::{escape, mounts, permit, scopes};
+use super::{escape, mounts, permit, scopes, superblock};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
 use crate::membership::RegistryMembership;
@@ -76,6 +76,9 @@ pub(super) async fn start_group(
             format!("cannot record the unit's mounts: {error}"),
         ));
     }
+    if permit::path_required_by(root).is_some() {
+        Box::pin(superblock::track_free_devices(manager, group)).await?;
+    }
     let (mut sockets, mut others) = (Vec::new(), Vec::new());
     for unit in group.units() {
         if unit.active_state() == "failed" {
@@ -110,6 +113,10 @@ pub(super) async fn start_group(
         ignore_job_refusal(name, manager.start_unit(name).await)?;
     }
     let job = manager.start_unit(&root.name).await?;
+    // `Type=idle` delays its program on purpose, by up to five seconds.
+    if root.exec.service_type == "simple" {
+        Box::pin(manager.wait_for_exec(&root.name)).await?;
+    }
     // The job result is also "done" if the service exited at once or a condition failed, so check
     // the state.
     let state = manager.wait_for_stable_state(&root.name).await?;
@@ -129,8 +136,10 @@ pub(super) async fn stop_group(
     group: &UnitGroup,
     cleanup: PendingStopCommands<'_>,
     membership: RegistryMembership<'_>,
+    wait_deadline: Instant,
 ) -> zbus::Result<Outcome> {
-    if let Err(error) = Box::pin(cleanup.update_cleanup_units(manager, group)).await {
+    let update = Box::pin(cleanup.update_cleanup_units(manager, group, membership, wait_deadline));
+    if let Err(error) = update.await {
         return Ok(Outcome::with_reason(
             Status::Error,
             format!("cannot save the stop commands: {error}"),
@@ -163,6 +172,13 @@ pub(super) async fn stop_group(
     let has_stopped =
         job == "canceled" || job == "done" && matches!(state.as_str(), "inactive" | "failed");
     if has_stopped && let Some(reason) = clean_up_after_stop_jobs(manager, group, cleanup).await? {
+        return Ok(Outcome::with_reason(Status::Error, reason));
+    }
+    if has_stopped
+        && let Some(reason) =
+            Box::pin(superblock::wait_for_release(manager, group, cleanup.root, wait_deadline))
+                .await?
+    {
         return Ok(Outcome::with_reason(Status::Error, reason));
     }
     if !has_stopped && mount_point(root).is_some() {
@@ -378,6 +394,11 @@ pub(super) async fn monitor_group(
         ("failed", _) => format!("{name} has failed; see: journalctl -u {name}"),
         _ => summary,
     };
+    if let Some(reason) =
+        Box::pin(superblock::mounted_elsewhere_reason(manager, group, cleanup.root)).await?
+    {
+        return Ok(Outcome::with_reason(Status::Error, reason));
+    }
     if let Some(mount) = Box::pin(mounts::find_leftover_mount(manager, group)).await? {
         return Ok(Outcome::with_reason(
             Status::Error,

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::drop_in::{self, DropIns, InstalledDropIn};
 use super::group::GroupDiscovery;
 use super::unit::split_stem_and_type;
-use super::{SystemdClient, UnitError, has_service_exited, mounts, permit, run_blocking};
+use super::{SystemdClient, UnitError, has_service_exited, mounts, permit, retained, run_blocking};
 use crate::action_recorder::ActionRecorder;
 use crate::limits::{
     DROP_IN_UPDATE_TIMEOUT, MAX_FAILED_UNIT_DISCOVERIES, UNIT_DISCOVERY_INTERVAL,
@@ -336,8 +336,11 @@ impl SystemdClient {
         }
         let (owner, name, ticket_list) =
             (drop_in_owner(settings), root.to_owned(), tickets.join(" "));
-        let mut drop_ins =
-            run_blocking(move || DropIns::new(&owner, &name, &ticket_list, &group)).await;
+        let mut drop_ins = run_blocking(move || {
+            retained::save_unit_files(&name, &group);
+            DropIns::new(&owner, &name, &ticket_list, &group)
+        })
+        .await;
         // Omit a template's drop-in if one of its instances is a separate resource, because the
         // drop-in would apply to that instance too.
         let others = self.lock_claims().configured_tickets.clone();

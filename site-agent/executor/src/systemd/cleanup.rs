@@ -22,6 +22,7 @@ use super::unit::{ExecCommand, Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{UNIT_POLL_INTERVAL, UNIT_RELOAD_GRACE_PERIOD};
+use crate::membership::RegistryMembership;
 use crate::settings::Settings;
 use crate::spec::ResourceSpec;
 
@@ -75,7 +76,8 @@ pub(super) fn has_cleanup_unit(unit: &str) -> bool {
     cleanup_unit_path(unit).exists()
 }
 
-/// Creates an empty cleanup unit. A later stop fills it, once the files of `unit` are back.
+/// Creates an empty cleanup unit. A later stop fills it, once the files of `unit` are back,
+/// unless the commands need `$MAINPID`.
 pub(super) fn defer_stop_commands(unit: &str) -> io::Result<()> {
     fs::write(cleanup_unit_path(unit), "")
 }
@@ -103,9 +105,21 @@ impl PendingStopCommands<'_> {
         self,
         manager: &ManagerProxy,
         group: &UnitGroup,
+        membership: RegistryMembership<'_>,
+        wait_deadline: Instant,
     ) -> Result<(), UnitError> {
         let deadline = Instant::now() + UNIT_RELOAD_GRACE_PERIOD;
         for mut unit in group.units().cloned() {
+            // Only systemd can supply `$MAINPID`, so the reload gets a part of the stop's time.
+            while unit.active_state() == "reloading"
+                && has_unrepeatable_stop(&unit)
+                && Instant::now() < wait_deadline
+                && !membership.is_lease_ending()
+                && self.needs_stop_commands(&unit).await
+            {
+                sleep(UNIT_POLL_INTERVAL).await;
+                unit = manager.load_unit(&unit.name).await?;
+            }
             // If the reload ended just before the stop job, the commands would run twice.
             while unit.active_state() == "reloading" && Instant::now() < deadline {
                 sleep(UNIT_POLL_INTERVAL).await;
@@ -113,7 +127,12 @@ impl PendingStopCommands<'_> {
             }
             let is_busy = matches!(unit.active_state(), "activating" | "reloading" | "refreshing");
             if is_busy && self.needs_stop_commands(&unit).await {
-                write_cleanup_unit(&unit).await?;
+                if unit.is_active() && has_unrepeatable_stop(&unit) {
+                    let path = cleanup_unit_path(&unit.name);
+                    defer_stop_commands(&unit.name).map_err(UnitError::for_path(&path))?;
+                } else {
+                    write_cleanup_unit(&unit).await?;
+                }
             } else if unit.active_state() == "active" {
                 // The unit has started again since, and systemd is about to run the commands.
                 let _ = permit::remove_if_exists(&cleanup_unit_path(&unit.name));
@@ -197,6 +216,15 @@ impl PendingStopCommands<'_> {
     ) -> zbus::Result<Option<String>> {
         let (name, cleanup_unit, path) =
             (&unit.name, cleanup_unit_name(&unit.name), cleanup_unit_path(&unit.name));
+        let is_deferred = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
+        if is_deferred && has_unrepeatable_stop(unit) {
+            stop_failure_target(manager, unit).await?;
+            return Ok(Some(format!(
+                "{name} has ended without its stop command, which needs $MAINPID; stop the \
+                 service by hand and type: systemctl reset-failed {name}; rm {}",
+                path.display()
+            )));
+        }
         if let Err(error) = write_cleanup_unit(unit).await {
             return Ok(Some(format!("cannot run the stop commands of {name}: {error}")));
         }
@@ -289,9 +317,11 @@ pub(super) fn may_have_failed_unrepeatable_stop(unit: &Unit) -> bool {
     let stop_started_at = unit.properties.active_exit_timestamp_monotonic;
     unit.has_completed_start()
         && stop_started_at < unit.exec.exec_main_exit_timestamp_monotonic
-        && unit
-            .stop_commands()
-            .any(|c| needs_main_pid(c) && !only_signals_main_process(&c.argv.join(" ")))
+        && has_unrepeatable_stop(unit)
+}
+
+fn has_unrepeatable_stop(unit: &Unit) -> bool {
+    unit.stop_commands().any(|c| needs_main_pid(c) && !only_signals_main_process(&c.argv.join(" ")))
 }
 
 /// No reload is needed afterwards, because systemd loads a new unit file on demand.

@@ -114,6 +114,40 @@ impl ManagerProxy {
         }
     }
 
+    /// Waits up to 250 ms until a simple service has executed its program, or has ended.
+    /// systemd calls such a service active as soon as it has forked.
+    pub(super) async fn wait_for_exec(&self, name: &str) -> zbus::Result<()> {
+        const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
+        const MAX_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
+        let started_at = std::time::Instant::now();
+        let service = self.unit_proxy(name, SERVICE_INTERFACE).await?;
+        let pid: u32 = service.get_property("MainPID").await?;
+        while pid != 0 && started_at.elapsed() < MAX_WAIT {
+            let is_pending = match std::fs::read_link(format!("/proc/{pid}/exe")) {
+                Ok(program) => {
+                    let program = program.to_string_lossy();
+                    let file = program.trim_end_matches(" (deleted)").rsplit('/').next();
+                    matches!(file, Some("systemd" | "systemd-executor"))
+                }
+                // The process has ended, and systemd may have yet to notice.
+                Err(error) => {
+                    error.kind() == std::io::ErrorKind::NotFound
+                        && service.get_property::<u32>("MainPID").await? == pid
+                }
+            };
+            if !is_pending {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// For an inactive mount, `What` and `Options` are those of its unit file.
+    pub(super) async fn mount_property(&self, unit: &str, name: &str) -> zbus::Result<String> {
+        self.unit_proxy(unit, "org.freedesktop.systemd1.Mount").await?.get_property(name).await
+    }
+
     /// Waits for the end of the unit's main process. Returns `false` if there is none to wait for,
     /// or if the unit has not failed, as when a package script stops or restarts it.
     pub(super) async fn wait_for_crash(&self, name: &str) -> zbus::Result<bool> {

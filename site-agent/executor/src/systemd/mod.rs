@@ -7,12 +7,13 @@
 //! | `actions` | starts, stops and monitors such a group |
 //! | `cleanup` | runs the stop commands that systemd has skipped |
 //! | `unclean_stop` | remembers a unit that has ended without them |
+//! | `retained` | keeps the stop commands of a unit that is masked or deleted |
 //! | `liveness` | checks a unit while systemd does not answer |
 //! | `scopes` | follows the processes that leave through `su` or `systemd-run` |
 //! | `mounts` | finds the mounts that the units pull in |
 //! | `permit` | lets a resource's units start only under the lease (C6) |
 //! | `drop_in`, `claims` | install, repair and remove the drop-ins for permit and slice |
-//! | `escape` | looks for effects outside the cgroup (C2) |
+//! | `escape`, `observation` | look for effects outside the cgroup (C2) |
 //!
 //! A unit without a ticket gets neither permit nor slice. It is only ordered before the agent's
 //! unit, so that at shutdown the agent, not systemd, stops it.
@@ -26,8 +27,11 @@ mod group;
 mod liveness;
 mod manager;
 mod mounts;
+mod observation;
 mod permit;
+mod retained;
 mod scopes;
+mod superblock;
 mod unclean_stop;
 mod unit;
 
@@ -44,16 +48,14 @@ use tokio::time::{sleep, timeout};
 pub use claims::{DropInRepair, DropInReport, ManagedUnit};
 pub use drop_in::release_units;
 pub(crate) use drop_in::slice_name_suffix;
+pub(crate) use observation::UnitObservation;
 pub use permit::revoke_expired_permits;
 pub(crate) use permit::{IdleUnitMarker, grant as grant_permit, permitted_tickets, revoke_permit};
 pub(crate) use scopes::has_recorded_scopes;
 pub use unit::full_unit_name;
 
-use crate::containment::{CgroupEscape, Containment};
-use crate::limits::{
-    DBUS_CONNECT_TIMEOUT, DEFAULT_ACTION_TIMEOUT, UNIT_EFFECT_ATTRIBUTION_WINDOW,
-    UNIT_POLL_INTERVAL,
-};
+use crate::containment::Containment;
+use crate::limits::{DBUS_CONNECT_TIMEOUT, DEFAULT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
 use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
 use crate::record::ResourceRecordStore;
@@ -65,7 +67,7 @@ use escape::HostSnapshot;
 use group::{GroupDiscovery, UnitGroup, UnitTimeouts};
 use liveness::{has_empty_cgroup, has_service_exited, is_unmounted};
 use manager::{ManagerProxy, dbus_error_to_outcome, is_transport_error};
-use scopes::ScopeOwnership;
+use observation::StartBaseline;
 use unit::{Unit, split_stem_and_type};
 
 /// Managed units are ordered before this target and the agent's unit after it, so at shutdown the
@@ -139,31 +141,6 @@ pub(crate) struct UnitActionRequest<'a> {
     pub(crate) membership: RegistryMembership<'a>,
 }
 
-/// Evidence about the containment of a resource's units.
-pub(crate) struct UnitObservation {
-    /// The cgroup of one of the units, relative to the cgroup mount point. A cgroup outside the
-    /// resource's slice takes precedence. `None` if no unit has a cgroup.
-    pub(crate) cgroup: Option<PathBuf>,
-    pub(crate) escape: Option<CgroupEscape>,
-    /// Only timers and paths are active, so the units have neither a process nor a socket.
-    pub(crate) is_idle: bool,
-}
-
-/// The state of the machine before a unit's start.
-#[derive(Clone)]
-struct StartBaseline {
-    /// Reset when the start completes, so that a slow start does not use up
-    /// `UNIT_EFFECT_ATTRIBUTION_WINDOW`.
-    started_at: Instant,
-    snapshot: HostSnapshot,
-}
-
-impl StartBaseline {
-    fn new(snapshot: HostSnapshot) -> Self {
-        Self { started_at: Instant::now(), snapshot }
-    }
-}
-
 /// A systemd client. It opens its D-Bus connection on first use, and reopens it after a failure.
 pub(crate) struct SystemdClient {
     bus: SystemdBus,
@@ -206,6 +183,11 @@ impl SystemdClient {
         }
         let was_stopped = self.lock_stopped_roots().remove(unit);
         let is_first_start = action == Action::Start && !cleanup::baseline_path(unit).exists();
+        if is_first_start {
+            retained::remove_unit_files(unit);
+        }
+        // A wait for a reload must leave time for the stop jobs.
+        let wait_deadline = started_at + limit.min(crate::limits::MAX_UNIT_ACTION_TIMEOUT) / 2;
         let mut is_unreachable = false;
         // A package upgrade can restart systemd or D-Bus. That is not a failure of the unit, so
         // retry.
@@ -219,7 +201,7 @@ impl SystemdClient {
                 ));
             }
             loop {
-                let result = self.attempt_action_once(request).await;
+                let result = self.attempt_action_once(request, wait_deadline).await;
                 let has_connected = self.manager.lock().await.is_some();
                 // A stop also retries if no connection has succeeded yet, because the guard's stop
                 // command is a new process. That wait is short, to leave time for other resources
@@ -354,7 +336,11 @@ impl SystemdClient {
         permit::grant(unit, &settings.process_owner_id, tickets)
     }
 
-    async fn attempt_action_once(&self, request: UnitActionRequest<'_>) -> zbus::Result<Outcome> {
+    async fn attempt_action_once(
+        &self,
+        request: UnitActionRequest<'_>,
+        wait_deadline: Instant,
+    ) -> zbus::Result<Outcome> {
         let UnitActionRequest { settings, unit, action, context, containment, .. } = request;
         let manager = self.connect().await?;
         let mut root = manager.load_unit(unit).await?;
@@ -412,10 +398,24 @@ impl SystemdClient {
         if group.root().is_active() {
             unclean_stop::clear_markers(settings, &group);
         }
+        if permit::path_required_by(group.root()).is_some() {
+            retained::record_containment(unit, &group, containment);
+        }
         match action {
-            Action::Start => actions::start_group(&manager, &group).await,
+            Action::Start | Action::ValidateAll if retained::is_retained(group.root()) => {
+                Ok(retained::not_installed_outcome(unit))
+            }
+            Action::Start => {
+                // A file may be newer than the last discovery.
+                if permit::path_required_by(group.root()).is_some() {
+                    let (name, group) = (unit.to_owned(), group.clone());
+                    run_blocking(move || retained::save_unit_files(&name, &group)).await;
+                }
+                actions::start_group(&manager, &group).await
+            }
             Action::Stop => {
-                actions::stop_group(&manager, &group, cleanup, request.membership).await
+                actions::stop_group(&manager, &group, cleanup, request.membership, wait_deadline)
+                    .await
             }
             Action::Monitor => {
                 // Save a baseline for a running unit that Tierce has not started. Without one, the
@@ -450,7 +450,16 @@ impl SystemdClient {
                         group = self.discover_group(&manager, unit, root).await?;
                     }
                 }
-                Box::pin(actions::monitor_group(&manager, &group, cleanup)).await
+                let outcome = Box::pin(actions::monitor_group(&manager, &group, cleanup)).await?;
+                if settings.is_pacemaker_managed && outcome.status == Status::NotRunning {
+                    retained::prune_unit_files(unit, &group);
+                }
+                // A unit stays retained until the next reload, and its standby must not look fit.
+                let is_unusable = outcome.status == Status::NotRunning
+                    && context.is_probe
+                    && !settings.is_pacemaker_managed
+                    && retained::is_retained(group.root());
+                Ok(if is_unusable { retained::not_installed_outcome(unit) } else { outcome })
             }
             Action::ValidateAll => {
                 Ok(Outcome::with_reason(Status::Ok, format!("{unit} is loaded")))
@@ -572,132 +581,6 @@ impl SystemdClient {
         let scope = format!("{}-{unique_suffix}.scope", split_stem_and_type(&slice).0);
         self.with_manager(|manager| async move { manager.start_scope(&scope, &slice, pid).await })
             .await
-    }
-
-    /// Some evidence of a cgroup escape is visible to only one call, so the caller must remember a
-    /// reported escape until the resource's next stop.
-    pub(crate) async fn observe_containment(
-        &self,
-        settings: &Settings,
-        root: &str,
-    ) -> Result<UnitObservation, UnitError> {
-        let manager = self.connect().await?;
-        let unit = manager.load_unit(root).await?;
-        let group = Box::pin(self.discover_group(&manager, root, unit)).await?;
-        let mut escape = escape::find_escape_in_group(&group);
-        let mut cgroups = Vec::new();
-        for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {
-            let cgroup = unit.exec.control_group.clone();
-            cgroups.push(cgroup.clone());
-            if unit.is_worker_service() {
-                let processes = manager.list_processes(&unit.name).await?;
-                let escape::ProcessEscapeEvidence { escape: process_escape, scopes } =
-                    run_blocking(move || escape::find_escapes_in_processes(&cgroup, &processes))
-                        .await;
-                escape = escape.or(process_escape);
-                scopes::record_scopes(&manager, root, scopes, ScopeOwnership::Certain).await?;
-            }
-        }
-        let is_idle = cgroups.is_empty()
-            && group
-                .units()
-                .all(|unit| unit.is_down() || matches!(unit.unit_type(), "timer" | "path"));
-        if group.root().is_active() || !settings.is_pacemaker_managed && permit::path(root).exists()
-        {
-            let detached = Box::pin(scopes::find_systemd_run_units(&manager, &group)).await?;
-            escape = escape.or((!detached.is_empty()).then_some(CgroupEscape::ManagerClient));
-            scopes::record_scopes(&manager, root, detached, ScopeOwnership::Likely).await?;
-            let has_mount =
-                Box::pin(mounts::needs_mount_pulled_in_by_tierce(&manager, &group)).await?;
-            escape = escape.or(has_mount.then_some(CgroupEscape::Mount));
-        }
-        if let Some(baseline) = self.read_and_expire_baseline(root) {
-            let snapshot = run_blocking(HostSnapshot::capture).await;
-            let mut new_escape =
-                snapshot.escape_since(&baseline, &possibly_running_resources(settings));
-            let sessions = snapshot.session_scopes_since(&baseline);
-            if !sessions.is_empty() {
-                let callers: Vec<_> = run_blocking(move || {
-                    group
-                        .units()
-                        .filter(|unit| scopes::calls_su_or_runuser(unit))
-                        .cloned()
-                        .collect()
-                })
-                .await;
-                if callers.iter().any(|unit| unit.exec.exec_stop.is_empty()) {
-                    scopes::record_scopes(&manager, root, sessions, ScopeOwnership::Likely).await?;
-                } else if callers.is_empty()
-                    && Box::pin(self.has_recently_started_su_unit(&manager)).await?
-                {
-                    new_escape = new_escape.filter(|escape| *escape != CgroupEscape::NewSession);
-                }
-            }
-            escape = escape.or(new_escape);
-        }
-        let leaf = slice_name_suffix(root);
-        let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
-        Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape, is_idle })
-    }
-
-    /// Runs `monitor` for a unit that Pacemaker starts. The host snapshot taken before the latest
-    /// "not running" result becomes the baseline against which the next start is compared.
-    pub(crate) async fn monitor_and_update_baseline(
-        &self,
-        root: &str,
-        monitor: impl Future<Output = Outcome>,
-    ) -> Status {
-        let (snapshot, outcome) = (run_blocking(HostSnapshot::capture).await, monitor.await);
-        let mut baselines = self.lock_start_baselines();
-        if outcome.status == Status::NotRunning {
-            if let Err(error) = permit::remove_if_exists(&cleanup::baseline_path(root))
-                .and_then(|()| cleanup::save_baseline_if_absent(root, &snapshot))
-            {
-                tracing::warn!(
-                    unit = root,
-                    %error,
-                    "cannot save the unit's baseline; a failed start would skip its stop commands"
-                );
-            }
-            baselines.insert(root.to_owned(), StartBaseline::new(snapshot));
-        } else if let Some(baseline) = baselines.get_mut(root).filter(|_| outcome.timed_out) {
-            baseline.started_at = Instant::now(); // the unit is still starting
-        }
-        outcome.status
-    }
-
-    /// Returns `true` if a managed unit that calls `su` has just started, and so accounts for new
-    /// login sessions.
-    async fn has_recently_started_su_unit(&self, manager: &ManagerProxy) -> zbus::Result<bool> {
-        let roots: Vec<_> = self.lock_claims().loaded_by_root.keys().cloned().collect();
-        for root in roots {
-            if permit::path(&root).exists() {
-                let unit = manager.load_unit(&root).await?;
-                let started_at =
-                    Duration::from_micros(unit.properties.inactive_exit_timestamp_monotonic);
-                if tierce_sys::clock::monotonic() < started_at + UNIT_EFFECT_ATTRIBUTION_WINDOW.end
-                    && run_blocking(move || scopes::calls_su_or_runuser(&unit)).await
-                {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
-    }
-
-    pub(crate) fn has_recent_baseline(&self, root: &str) -> bool {
-        self.lock_start_baselines().get(root).is_some_and(|baseline| {
-            baseline.started_at.elapsed() < UNIT_EFFECT_ATTRIBUTION_WINDOW.end
-        })
-    }
-
-    fn read_and_expire_baseline(&self, root: &str) -> Option<HostSnapshot> {
-        let StartBaseline { started_at, snapshot } =
-            self.lock_start_baselines().get(root).cloned()?;
-        if started_at.elapsed() >= UNIT_EFFECT_ATTRIBUTION_WINDOW.start {
-            self.lock_start_baselines().remove(root);
-        }
-        (started_at.elapsed() < UNIT_EFFECT_ATTRIBUTION_WINDOW.end).then_some(snapshot)
     }
 
     pub(crate) fn lock_unit_timeouts(&self) -> MutexGuard<'_, BTreeMap<String, UnitTimeouts>> {

@@ -19,7 +19,7 @@ fn mount_marker_path(name: &str) -> PathBuf {
 }
 
 /// A nested mount comes before its parent.
-fn mount_dependencies(group: &UnitGroup) -> Vec<&String> {
+pub(super) fn mount_dependencies(group: &UnitGroup) -> Vec<&String> {
     let mut names: Vec<_> = group.units().flat_map(Unit::dependencies).collect();
     names.retain(|name| mount_point(name).is_some() && *name != "-.mount" && !group.contains(name));
     names.sort_by_key(|name| std::cmp::Reverse(name.len()));

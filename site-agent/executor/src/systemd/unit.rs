@@ -101,6 +101,7 @@ properties!(UnitProperties {
     active_exit_timestamp_monotonic: u64,
     job: (u32, OwnedObjectPath),
     fragment_path: String,
+    source_path: String,
     drop_in_paths: Vec<String>,
     documentation: Vec<String>,
     default_dependencies: bool,

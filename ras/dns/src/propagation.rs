@@ -77,6 +77,13 @@ async fn query_fence_and_addresses(
     let deadline = deadline.min(Instant::now() + QUERY_TIMEOUT);
     let require_authoritative = |response: QueryResponse| match response.code {
         ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => Ok(response),
+        ResponseCode::NoError => Err(DnsError::InvalidResponse {
+            server,
+            reason: format!(
+                "not authoritative for {}: if it is delegated, configure its own zone and primary",
+                names.service_name
+            ),
+        }),
         code => Err(DnsError::ZoneMissing { server, zone: names.zone.to_string(), code }),
     };
     let (fence, v4, v6) = tokio::try_join!(

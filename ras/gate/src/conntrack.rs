@@ -26,6 +26,8 @@ const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V6_SRC: u16 = 3;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_ZONE: u16 = 18;
@@ -54,26 +56,25 @@ impl ConntrackEntry {
         protocol.and_then(|protocol| find_attr(protocol, CTA_PROTO_NUM)) == Some(&[IPPROTO_TCP])
     }
 
-    /// `address` only selects the address family.
-    fn reply_endpoint(&self, address: IpAddr, end: FlowEnd) -> Option<SocketAddr> {
+    fn reply_endpoint(&self, end: FlowEnd) -> Option<SocketAddr> {
         let tuple = &self.reply_tuple;
-        let ip = find_attr(find_attr(tuple, CTA_TUPLE_IP)?, address_attr_type(address, end))?;
+        let ips = find_attr(tuple, CTA_TUPLE_IP)?;
         let port = find_attr(find_attr(tuple, CTA_TUPLE_PROTO)?, CTA_PROTO_SRC_PORT + end as u16)?;
-        let ip = match address {
-            IpAddr::V4(_) => IpAddr::from(*ip.first_chunk::<4>()?),
-            IpAddr::V6(_) => IpAddr::from(*ip.first_chunk::<16>()?),
+        let ip = match find_attr(ips, CTA_IP_V4_SRC + end as u16) {
+            Some(ip) => IpAddr::from(*ip.first_chunk::<4>()?),
+            None => IpAddr::from(*find_attr(ips, CTA_IP_V6_SRC + end as u16)?.first_chunk::<16>()?),
         };
         Some(SocketAddr::new(ip, u16::from_be_bytes(*port.first_chunk::<2>()?)))
     }
 }
 
-/// Lists the TCP connections to `address` that NAT has led to another address, such as a
-/// container's. Each pair has the server's end and the client's end, as the server sees them.
+/// Lists the tracked TCP connections to `address`. Each pair has the server's end and the client's
+/// end as the server sees them, that is, after NAT.
 ///
 /// # Errors
 ///
 /// Fails under the same conditions as [`flush_conntrack`].
-pub fn list_translated_connections(
+pub fn list_tracked_connections(
     address: IpAddr,
 ) -> Result<BTreeSet<(SocketAddr, SocketAddr)>, GateError> {
     if !Path::new(CONNTRACK_COUNT_SYSCTL).exists() {
@@ -81,9 +82,9 @@ pub fn list_translated_connections(
     }
     let entries = list_entries(address, FlowEnd::Destination).map_err(error_from_errno)?;
     let connections = entries.iter().filter_map(|entry| {
-        let server = entry.reply_endpoint(address, FlowEnd::Source)?;
-        let client = entry.reply_endpoint(address, FlowEnd::Destination)?;
-        (entry.is_tcp() && server.ip() != address).then_some((server, client))
+        let server = entry.reply_endpoint(FlowEnd::Source)?;
+        let client = entry.reply_endpoint(FlowEnd::Destination)?;
+        entry.is_tcp().then_some((server, client))
     });
     Ok(connections.collect())
 }
@@ -142,7 +143,7 @@ fn netfilter_header(address: IpAddr) -> [u8; 4] {
 
 /// Returns `CTA_IP_V4_SRC`, `CTA_IP_V4_DST`, or the IPv6 equivalent.
 fn address_attr_type(address: IpAddr, end: FlowEnd) -> u16 {
-    (if address.is_ipv4() { 1 } else { 3 }) + end as u16
+    (if address.is_ipv4() { CTA_IP_V4_SRC } else { CTA_IP_V6_SRC }) + end as u16
 }
 
 fn list_entries(address: IpAddr, end: FlowEnd) -> Result<Vec<ConntrackEntry>, Errno> {

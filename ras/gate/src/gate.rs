@@ -1,5 +1,7 @@
 //! The gate: which service addresses are guarded, and until when each is open.
 
+mod error;
+pub(crate) mod expiry_self_test;
 pub(crate) mod repair;
 
 use crate::clock::{Deadline, SuspendDetector};
@@ -14,59 +16,12 @@ use crate::ruleset::{
     parse_set_elements, parse_set_name, policy_set_name,
 };
 use nix::errno::Errno;
-use nix::sched::{CloneFlags, unshare};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use thiserror::Error;
 
-/// The failure of a gate operation. Where the protection of the service addresses is affected, the
-/// message says how.
-#[derive(Debug, Error)]
-pub enum GateError {
-    #[error(
-        "not permitted to set nftables rules: the service address is not gated by the kernel \
-         (layer L1 is missing); run with CAP_NET_ADMIN"
-    )]
-    NotPermitted,
-    #[error(
-        "this kernel has no nf_tables ({0}): the service address is not gated by the kernel \
-         (layer L1 is missing); load nf_tables or rely on the guard alone"
-    )]
-    Unsupported(Errno),
-    /// Another program has removed or changed the table.
-    #[error(
-        "table inet tierce is gone or damaged: service addresses are NOT gated now; find what \
-         flushed the rules (nft flush ruleset, a firewall reload), then open the gate again"
-    )]
-    TableMissing,
-    #[error("gate not opened: only {0:?} left of the lease, less than the minimum kernel timeout")]
-    LeaseTooShort(Duration),
-    #[error("gate not opened: a lease of {0:?} exceeds the maximum")]
-    LeaseTooLong(Duration),
-    /// The machine was suspended, and so were the kernel's timeouts.
-    #[error(
-        "the clocks jumped by {0:?} (the machine was suspended): every address was shut; renew \
-         only after the lease has been confirmed again"
-    )]
-    ClockJumped(Duration),
-    #[error("{0} is not guarded: protect it first")]
-    NotGuarded(IpAddr),
-    #[error("cannot guard {0}: the limit of {MAX_GUARDED_ADDRESSES} addresses is reached")]
-    TooManyAddresses(IpAddr),
-    #[error("nf_tables, {operation}: {errno}; open addresses shut when their leases expire")]
-    Kernel { operation: &'static str, errno: Errno },
-}
-
-fn errno_mapper(operation: &'static str) -> impl Fn(Errno) -> GateError {
-    move |errno| match errno {
-        Errno::EPERM | Errno::EACCES => GateError::NotPermitted,
-        Errno::EOPNOTSUPP | Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT => {
-            GateError::Unsupported(errno)
-        }
-        errno => GateError::Kernel { operation, errno },
-    }
-}
+pub use error::GateError;
+use error::{errno_mapper, table_error_from_errno};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RenewalMethod {
@@ -704,56 +659,4 @@ impl Gate {
 /// ARP carries IPv4 only.
 fn table_supports_address(table: TableFamily, address: IpAddr) -> bool {
     table == TableFamily::Inet || address.is_ipv4()
-}
-
-/// Requests refer only to the gate's objects, so `ENOENT` means that another program removed one.
-fn table_error_from_errno(operation: &'static str, errno: Errno) -> GateError {
-    if errno == Errno::ENOENT { GateError::TableMissing } else { errno_mapper(operation)(errno) }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExpiryTestReport {
-    pub self_test: SelfTestReport,
-    /// The time from the end of the lease until the kernel shut the address.
-    pub shut_delay: Duration,
-}
-
-/// Lets a short lease expire in a temporary network namespace, to prove that this kernel shuts the
-/// gate. The host's network is not affected.
-///
-/// # Errors
-///
-/// Fails if the thread or the namespace cannot be created, or if a gate operation fails.
-pub fn run_expiry_self_test() -> Result<ExpiryTestReport, GateError> {
-    const LEASE: Duration = Duration::from_millis(100);
-    const MAX_SHUT_DELAY: Duration = Duration::from_secs(1);
-    let run_test = || {
-        unshare(CloneFlags::CLONE_NEWNET)
-            .map_err(errno_mapper("create a test network namespace"))?;
-        let mut gate = Gate::install(RenewalMethod::Auto)?;
-        let self_test = gate.self_test()?;
-        let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
-        gate.guard_address(address)?;
-        let deadline = Deadline::after(LEASE);
-        gate.renew(address, deadline)?;
-        loop {
-            let is_open = gate
-                .list_guarded_addresses()?
-                .iter()
-                .any(|guarded| guarded.time_until_shut.is_some());
-            let shut_delay =
-                Duration::from_nanos(Deadline::after(Duration::ZERO).0.saturating_sub(deadline.0));
-            if !is_open || shut_delay > MAX_SHUT_DELAY {
-                return Ok(ExpiryTestReport { self_test, shut_delay });
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-    };
-    // Use a new thread, because `unshare` moves only the calling thread into the new namespace. The
-    // namespace disappears when the thread ends.
-    let thread = std::thread::Builder::new().name("gate-trial".to_owned()).spawn(run_test);
-    let thread = thread.map_err(|e| {
-        errno_mapper("spawn the test thread")(Errno::from_raw(e.raw_os_error().unwrap_or(0)))
-    })?;
-    thread.join().unwrap_or(Err(GateError::TableMissing))
 }

@@ -44,10 +44,10 @@ mod ruleset;
 pub mod vip;
 
 pub use clock::Deadline;
-pub use conntrack::{flush_conntrack, flush_conntrack_late, list_translated_connections};
+pub use conntrack::{flush_conntrack, flush_conntrack_late, list_tracked_connections};
+pub use gate::expiry_self_test::{ExpiryTestReport, run_expiry_self_test};
+pub use gate::repair::GateRepairer;
 pub use gate::{
-    ExpiryTestReport, Gate, GateError, GateStatus, GuardedAddress, RenewalMethod, SelfTestReport,
-    ShutPolicy,
+    Gate, GateError, GateStatus, GuardedAddress, RenewalMethod, SelfTestReport, ShutPolicy,
 };
-pub use gate::{repair::GateRepairer, run_expiry_self_test};
 pub use intent::IntentStore;

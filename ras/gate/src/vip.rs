@@ -63,7 +63,8 @@ pub enum VipError {
     NotPermitted,
     #[error("no interface {0:?}: the service address is not set; check the name with ip link")]
     NoInterface(String),
-    #[error("IPv6 is disabled on the interface; check: sysctl --all --pattern disable_ipv6")]
+    // The pattern omits the final digit, with which the word would be redacted as a secret.
+    #[error("IPv6 is disabled on the interface; check: sysctl --all --pattern disable_ip")]
     Ipv6Disabled,
     #[error("{operation}: {errno}")]
     Kernel { operation: &'static str, errno: Errno },
@@ -266,6 +267,8 @@ impl VipManager {
         }
         match self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None) {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
+            // The link has no IPv6 at all, because of a small MTU or the kernel's `ipv6.disable`.
+            Err(Errno::ENXIO | Errno::EOPNOTSUPP) if !link.supports_family_of(address) => Ok(()),
             Err(errno) => Err(errno_mapper("remove the address")(errno)),
         }
     }
@@ -499,6 +502,10 @@ mod tests {
         assert!(!link.supports_family_of(address) && link.forwards_ipv6);
         let result = vip.add_address(link, address, 128, Duration::from_secs(5));
         assert!(matches!(result, Err(VipError::Ipv6Disabled)), "{result:?}");
+        let mut ip = std::process::Command::new("ip");
+        assert!(ip.args("link add v0 mtu 1200 type veth".split(' ')).status().unwrap().success());
+        let link = vip.find_link("v0").unwrap();
+        vip.delete_address(link, address, 128).unwrap();
     }
 
     #[test]

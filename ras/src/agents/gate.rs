@@ -84,7 +84,7 @@ impl ResourceAgent for GateAgent {
                 "{invalid} is not a valid service address; correct ip"
             )));
         }
-        if addresses.iter().any(|a| matches!(a, IpAddr::V6(ip) if ip.is_unicast_link_local())) {
+        if addresses.iter().copied().any(is_link_local) {
             let reason = "the gate would cut a link-local address off on every link; correct ip";
             return Err(ActionError::not_configured(reason));
         }
@@ -140,6 +140,14 @@ impl ResourceAgent for GateAgent {
         }
         self.shut_removed_addresses(call).await?;
         self.start(call).await.map(drop)
+    }
+}
+
+/// Such an address may belong to another machine on each link, and the gate acts on all links.
+pub(super) fn is_link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
     }
 }
 

@@ -573,7 +573,7 @@ mod tests {
 
     #[test]
     fn link_local_service_address_is_error() {
-        for (ip, is_refused) in [("fe80::1", true), ("fd00::1", false)] {
+        for (ip, is_refused) in [("fe80::1", true), ("169.254.0.1", true), ("fd00::1", false)] {
             let text = format!("{VALID_TOML}\n[ticket.address]\nip = '{ip}'\ninterface = 'lan0'");
             let config = toml::from_str::<Config>(&text).unwrap();
             let errors = messages_at_level(&config, DiagnosticLevel::Error);

@@ -476,11 +476,15 @@ impl ConfigChecker {
         for address in &ticket.addresses {
             let key_location = format!("{location}, address");
             // Gates and connection resets match an address without its interface.
-            if matches!(address.ip, std::net::IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+            let is_link_local = match address.ip {
+                std::net::IpAddr::V4(ip) => ip.is_link_local(),
+                std::net::IpAddr::V6(ip) => ip.is_unicast_link_local(),
+            };
+            if is_link_local {
                 self.report_error(
                     &key_location,
                     format!("{} is link-local: Tierce would cut it off on every link", address.ip),
-                    "use a global or unique local (fd00::/8) address",
+                    "use an address outside 169.254.0.0/16 and fe80::/10",
                 );
             }
             let max = if address.ip.is_ipv4() { 32 } else { 128 };

@@ -260,6 +260,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn advice_for_disabled_ipv6_survives_redaction() {
+        let text = tierce_gate::vip::VipError::Ipv6Disabled.to_string();
+        assert_eq!(tierce_trace::Redactor::default().redact_text(&text), text);
+    }
+
+    #[test]
     fn address_family_is_blamed_only_if_each_unusable_router_lacks_it() {
         let peer =
             |lacks_address_family| RoutePeer { lacks_address_family, ..RoutePeer::default() };

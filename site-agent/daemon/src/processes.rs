@@ -12,6 +12,7 @@ pub(crate) use tierce_driver_protocol::SCAN_EXEMPTION_ENV_VAR;
 use tierce_executor::Settings;
 pub(crate) use tierce_executor::tag::ScannedProcess;
 use tierce_executor::tag::{self, TicketProcessTag, list_pids};
+use tierce_scheduler::strip_instance_number;
 
 /// Identifies the agent that owns a process. The tenant is needed because several clusters, such as
 /// a lab, may share a machine and use the same site and ticket names.
@@ -94,7 +95,7 @@ pub(crate) fn find_start_action_pgids(resources: &BTreeSet<&str>) -> BTreeSet<i3
         let mut variables = environment.split(|b| *b == 0);
         variables.find_map(|v| v.strip_prefix(b"OCF_RESOURCE_INSTANCE=")).is_some_and(|name| {
             let name = String::from_utf8_lossy(name);
-            resources.contains(&*name) || resources.contains(name.split(':').next().unwrap_or(""))
+            resources.contains(&*name) || resources.contains(strip_instance_number(&name))
         })
     };
     let found = tag::collect_processes_by_key(|pid| {

@@ -127,6 +127,7 @@ pub(crate) struct AgentState {
     pub(crate) nodes_with_other_file: Vec<String>,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_stalled: bool,
+    pub(crate) are_key_files_unusable: bool,
     pub(crate) peers_with_small_mtu: Vec<MemberName>,
     /// Keyed by ticket name.
     pub(crate) missing_prerequisites: BTreeMap<String, MissingPrerequisites>,
@@ -135,6 +136,8 @@ pub(crate) struct AgentState {
     pub(crate) runner_readiness: Option<Readiness>,
     pub(crate) session: Option<SessionId>,
     pub(crate) is_shutting_down: bool,
+    /// True while single tickets move away, because a node's stop is about to end the lease.
+    pub(crate) is_moving_for_site_stop: bool,
     pub(crate) start_count: u64,
     pub(crate) start_failures: u64,
     pub(crate) stop_failures: u64,
@@ -294,6 +297,9 @@ impl AgentState {
         let mut merged = self.runner_readiness.clone()?;
         if self.is_disk_stalled {
             merged.not_ready_reason = Some("its disk is stalled".to_owned());
+        }
+        if self.is_moving_for_site_stop {
+            merged.not_ready_reason = Some("a required node is stopping".to_owned());
         }
         if self.is_shutting_down {
             merged.not_ready_reason = Some("the site's agent is leaving".to_owned());

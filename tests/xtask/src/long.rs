@@ -75,6 +75,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "profile-change",
                 "node-address",
                 "node-maintenance",
+                "partial-site-stop",
             ],
         )
     })
@@ -103,6 +104,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "slow-client",
                     "frr-prefix",
                     "name-move",
+                    "partial-endpoints",
                 ],
             )
         },
@@ -129,8 +131,11 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     guest_scenario_job("guests-kinds", "tests uncontained resources under each fault"),
     guest_scenario_job("guests-limits", "tests a lack of memory, and stops that hang"),
-    long_rust_test_job("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {
-        run_guest_tests(cx, "not package(tierce-rig)")
+    long_rust_test_job("guests-resets", "tests watchdogs, SBD and VRFs", |cx| {
+        run_guest_tests(cx, "not package(tierce-rig) and not test(guest_dumps)")
+    }),
+    long_rust_test_job("guests-dumps", "tests crash dumps", |cx| {
+        run_guest_tests(cx, "test(guest_dumps)")
     }),
     long_rust_test_job("guests-boot", "tests the early start", |cx| {
         run_guest_tests(cx, "package(tierce-rig) and not test(/through_power_cuts|drbd/)")

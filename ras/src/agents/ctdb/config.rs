@@ -43,7 +43,7 @@ pub(super) fn read_public_addresses(dir: &Path) -> Result<Vec<IpAddr>> {
             format!("{}: {node_address} is a node's own address; remove it", path.display());
         return Err(ActionError::new(OcfCode::NotInstalled, reason));
     }
-    if pool.iter().any(|a| matches!(a, IpAddr::V6(ip) if ip.is_unicast_link_local())) {
+    if pool.iter().copied().any(crate::agents::gate::is_link_local) {
         let reason = format!("{}: a link-local address cannot be gated; remove it", path.display());
         return Err(ActionError::new(OcfCode::NotInstalled, reason));
     }

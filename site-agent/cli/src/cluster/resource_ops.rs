@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{SigSet, Signal};
 use tierce_cluster::commands::{CibEdit, submit_edit};
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_scheduler::{ResourceExplanation, schedule};
+use tierce_scheduler::{ResourceExplanation, schedule, strip_instance_number};
 
 use crate::codes;
 use crate::failure::Failure;
@@ -168,7 +168,7 @@ fn fetch_resource_activity(socket: &Path, id: &str) -> Result<ResourceActivity, 
     busy.extend(plan.jobs().into_iter().filter_map(|job| job.resource));
     let primitives = plan.primitive_ids(id);
     let busy = primitives.iter().any(|primitive| {
-        busy.iter().any(|rsc| rsc.split(':').next() == primitive.split(':').next())
+        busy.iter().any(|rsc| strip_instance_number(rsc) == strip_instance_number(primitive))
     });
     let primitives = primitives.iter().filter_map(|primitive| plan.explain(primitive)).collect();
     Ok(ResourceActivity { primitives, has_pending_operations: busy })

@@ -21,7 +21,8 @@ use tierce_api::control::{Health, MemberView, Role, StatusView};
 use tierce_api::finding::Finding;
 use tierce_api::health;
 use tierce_config::{Config, Diagnostic, DiagnosticLevel, check_config, check_referenced_files};
-use tierce_remedy::{Tierce, remedy};
+use tierce_link::pki::{CA_FILE, CERT_FILE, KEY_FILE};
+use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::timing::Profile;
 
 use crate::CliContext;
@@ -88,7 +89,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
         }
         checks.extend([
             grade_config_warnings(&check_config(&config)),
-            grade_key_file_diagnostics(&check_referenced_files(&config, &path)),
+            check_key_files(&config, &path),
         ]);
         checks.extend(tierce_agent::check_drbd(&config).into_iter().map(grade_drbd_diagnostic));
         if let Ok(daemon_status) = &daemon_status {
@@ -175,6 +176,17 @@ fn grade_config_warnings(diagnostics: &[Diagnostic]) -> Check {
 fn grade_drbd_diagnostic(diagnostic: Diagnostic) -> Check {
     let check = if diagnostic.level == DiagnosticLevel::Error { Check::bad } else { Check::weak };
     check("drbd", diagnostic.message, remedy!("{}", diagnostic.hint))
+}
+
+/// `check_referenced_files` accepts missing keys, because it also runs before `tierce init`.
+fn check_key_files(config: &Config, path: &Path) -> Check {
+    let (dir, diagnostics) = (config.pki_dir(), check_referenced_files(config, path));
+    let is_missing = |file: &&str| matches!(dir.join(file).try_exists(), Ok(false));
+    let Some(file) = [KEY_FILE, CERT_FILE, CA_FILE].into_iter().find(is_missing) else {
+        return grade_key_file_diagnostics(&diagnostics);
+    };
+    let text = format!("{} is missing: the agent cannot start", dir.join(file).display());
+    Check::bad("keys", text, remedy!("restore it from a backup, or: {}", Verb::Join))
 }
 
 fn grade_key_file_diagnostics(diagnostics: &[Diagnostic]) -> Check {
@@ -422,4 +434,12 @@ name = "zurich"
 role = "arbitrator"
 addresses = ["127.0.0.1:7802"]
 "#;
+
+    #[test]
+    fn deleted_key_files_are_graded_bad() {
+        let path = Path::new("x.toml");
+        let mut config = Config::parse(VALID_CONFIG, path).unwrap();
+        config.data = "/nonexistent".into();
+        assert_eq!(check_key_files(&config, path).grade(), Grade::Bad);
+    }
 }

@@ -4,6 +4,7 @@ use tierce_cib::refs::remote_node_names;
 use tierce_cib::values;
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::simulate::{SimulationOutput, SimulationRequest};
+use tierce_scheduler::strip_instance_number;
 
 pub(super) const WHAT_IF_HELP: &str = "\
 Events for --what-if:
@@ -107,7 +108,7 @@ impl WhatIfEvent {
                 (!known).then(|| format!("there is no ticket {name}"))
             }
             Self::OperationWillFail(o) | Self::OperationReturned(o) => {
-                let (resource, node) = (o.resource.split(':').next()?, &o.node);
+                let (resource, node) = (strip_instance_number(&o.resource), &o.node);
                 let groups = ["clone", "group", "master", "bundle"];
                 // The implicit resources of a bundle are named `<bundle id>-...`.
                 let is_parent_bundle = |e: Element<'_>| {

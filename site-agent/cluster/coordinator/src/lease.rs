@@ -31,6 +31,8 @@ pub(crate) struct LeaseTracker {
     last_pull_id: u64,
     /// The end of the lease that was extended last. It is kept after that lease has ended.
     pub(crate) last_deadline: Option<HolderTime>,
+    /// The current replica's journal has been complete, so its status knows of all leases.
+    pub(crate) was_journal_complete: bool,
     has_unannounced_extension: bool,
     pub(crate) announce_at: Option<Duration>,
     /// When a local process last asked to release each ticket, by ticket name. An older request to

@@ -316,6 +316,7 @@ impl Node {
         self.run_lease_timers(clock.monotonic);
         self.run_dampening_timers(clock.monotonic);
         self.claim_or_resign_agent_role();
+        self.forget_deadline_during_cold_start();
     }
 
     fn submit_to_ring(&mut self, message: &Message, guarantee: Guarantee) -> u64 {

@@ -11,6 +11,7 @@ use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::views::orphans::configured_primitive_ids;
 use tierce_cib::xml::{Document, Element, ParseError};
 use tierce_scheduler::history::{self, NodePresence, StatusChange};
+use tierce_scheduler::strip_instance_number;
 
 use crate::cluster_name;
 use crate::journal::ReplicatedAgentState;
@@ -178,8 +179,7 @@ impl Replica {
             | StatusChange::ClearFailures { rsc, .. }
             | StatusChange::DeleteHistoryAfterStop { rsc, .. } = change
             {
-                self.resources_with_complete_history
-                    .remove(rsc.split(':').next().unwrap_or_default());
+                self.resources_with_complete_history.remove(strip_instance_number(rsc));
             } else if matches!(change, StatusChange::ResetJoiningNode { .. }) {
                 self.resources_with_complete_history.clear();
             }

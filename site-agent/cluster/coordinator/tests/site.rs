@@ -437,6 +437,28 @@ fn resource_cannot_be_deleted_between_a_cleanup_and_its_probe() {
 }
 
 #[test]
+fn isolated_survivor_does_not_skip_the_wait_after_a_cold_start() {
+    let mut site = site_with_ungranted_ticket(3);
+    site.run_until_settled(20_000);
+    site.run_for(500);
+    acquire_or_renew_ticket(&mut site, 1, 3);
+    site.run_for(500);
+    site.unfenceable_machines.insert(0);
+    site.set_partitioned(&[0], true);
+    site.run_for(5_000);
+    site.power_off(1);
+    site.power_off(2);
+    site.run_for(1_000);
+    assert!(site.knows_lease_deadline(0));
+
+    // The replica on n2's disk is newer than n1's, but does not know what the absent n3 runs.
+    site.set_partitioned(&[0], false);
+    site.power_on(1);
+    site.run_for(10_000);
+    assert!(!site.knows_lease_deadline(0), "{:#?}", site.log);
+}
+
+#[test]
 fn patch_cannot_grant_ticket() {
     let mut site = site_with_ungranted_ticket(3);
     site.run_until_settled(20_000);

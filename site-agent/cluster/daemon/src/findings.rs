@@ -18,6 +18,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_coordinator::INHERITED_FENCING_ATTR;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_scheduler::history::LEFT_RUNNING_ATTR;
+use tierce_scheduler::strip_instance_number;
 
 use crate::devices;
 use crate::view::FencingView;
@@ -474,7 +475,7 @@ impl FindingCollector<'_> {
     /// Reports deleted resources that may still run.
     fn add_failed_orphan_stop_findings(&mut self) {
         for LatestOperation { node, resource, op } in latest_operations(self.cib) {
-            let id = resource.split(':').next().unwrap_or(resource);
+            let id = strip_instance_number(resource);
             if is_failed_stop(op)
                 && !config_section_descendants(self.cib, "resources").any(|e| e.id() == Some(id))
             {

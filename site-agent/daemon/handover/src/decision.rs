@@ -43,6 +43,9 @@ pub enum HandoverCause {
     DiskStalled,
     #[error("its database is stuck")]
     StoreStuck,
+    /// The lease ends with that node, and the site cannot release all tickets (decision 0059).
+    #[error("a required node is stopping")]
+    SiteStopping,
 }
 
 impl HandoverCause {
@@ -109,6 +112,8 @@ pub fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
             return HandoverDecision::ForcedRevoke(site.clone());
         }
         HandoverCause::StopFailed => false,
+        // The service ends here in any case.
+        HandoverCause::SiteStopping => true,
         HandoverCause::StartFailed | HandoverCause::CrashLoop => is_fit || has_waited,
         HandoverCause::StoreStuck | HandoverCause::NoUsableNode => has_waited,
         // A lost node cannot confirm its stop. A move that cannot be forced would never end.
@@ -156,8 +161,8 @@ impl LastHandover {
         }
     }
 
-    /// Until the backoff has run out, only a failed start or a crash loop moves the ticket, and
-    /// only to a fit site.
+    /// Until the backoff has run out, only the site's stop, a failed start or a crash loop moves
+    /// the ticket. The last two need a fit site.
     pub fn remaining_backoff(&self, now: HolderTime) -> Duration {
         (self.backoff_started_at + self.backoff).since(now)
     }

@@ -20,6 +20,7 @@
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
 //! - `start_failure`, `outages` and `disk_stall`: hand over tickets that this site cannot serve.
+//! - `bulk_handover`: moves several tickets, for a stalled disk or a stopping site.
 //! - `probes`: asks the services as a client would.
 //! - `headroom`: measures late renewals, stalls and lapses.
 //! - `health_publisher`: publishes faults to the other sites.
@@ -30,6 +31,7 @@
 mod addresses;
 mod alarms;
 mod boot_status;
+mod bulk_handover;
 mod certificate;
 mod config_loader;
 mod config_sync;
@@ -172,7 +174,7 @@ struct Agent {
     shutdown_deadline: Option<Instant>,
     /// Stays true after the session has ended.
     has_opened_session: bool,
-    disk_stall_handovers: Option<tokio::task::JoinHandle<()>>,
+    bulk_handovers: Option<tokio::task::JoinHandle<()>>,
     next_revocation_fetch: Instant,
     site_fencers: Vec<site_fencing::SiteFencer>,
     /// Removes secrets from error texts that other members will read. The redactor holds every
@@ -336,7 +338,7 @@ impl Agent {
             headroom: headroom::HeadroomMonitor::default(),
             shutdown_deadline: None,
             has_opened_session: false,
-            disk_stall_handovers: None,
+            bulk_handovers: None,
             next_revocation_fetch: Instant::now(),
             site_fencers: Vec::new(),
             redactor: Arc::new(build_redactor(&config)),
@@ -535,6 +537,7 @@ impl Agent {
         self.retry_due_failed_starts();
         self.retry_refused_starts().await;
         self.hand_over_blocked_tickets();
+        self.move_tickets_if_site_stops(site_stop);
         self.handle_disk_stall().await;
         self.monitor_fence_devices();
         self.fetch_revocations_if_due();

@@ -11,6 +11,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use tierce_handover::HandoverCause;
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
@@ -55,6 +56,24 @@ impl Agent {
             tracing::info!("the nodes that stay cannot keep the lease of this site");
             role.releases_for_site_stop = true;
             self.start_graceful_shutdown();
+        }
+    }
+
+    /// The site also reports that it is not ready, so that the tickets do not return.
+    pub(super) fn move_tickets_if_site_stops(&mut self, site_stop: &SiteStop) {
+        let tickets = site_stop.tickets_to_move();
+        let was_moving =
+            std::mem::replace(&mut self.shared.state().is_moving_for_site_stop, tickets.is_some());
+        if was_moving != tickets.is_some() {
+            self.send_readiness_to_member();
+        }
+        if self.has_opened_session
+            && let Some(tickets) = tickets
+        {
+            let reason = "the nodes that stay cannot keep the lease".to_owned();
+            self.hand_over_held_tickets(HandoverCause::SiteStopping, reason, move |name| {
+                tickets.contains(name)
+            });
         }
     }
 

@@ -4,6 +4,7 @@
 //! lease, the active agent then releases the tickets, and each leaving node stays until that is
 //! done. The ring orders the announcements, so this also covers nodes that stop at the same time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
 use tierce_cluster::control::call_node_async;
 use tierce_cluster::findings::{has_running_site_agent, is_confirmed_down, transient_attributes};
+use tierce_cluster::observation::tickets::ServiceState;
 use tierce_cluster::request::{GetChangedCib, GetMembership, ObserveTickets, UpdateStatus};
 use tierce_scheduler::history::StatusChange;
 use tokio::sync::{mpsc, watch};
@@ -54,10 +56,45 @@ fn can_keep_lease(nodes: &[(u32, Presence)], can_win_tie: bool) -> bool {
         && nodes.iter().any(|(_, presence)| *presence == Presence::Stays)
 }
 
+#[derive(Clone, Debug, PartialEq)]
+enum ReleasePlan {
+    Keep,
+    All,
+    /// Moves these tickets, and keeps the session for the others.
+    Only(BTreeSet<String>),
+}
+
+/// Also returns whether the release is under way, so that the leaving nodes must wait.
+fn plan_release(
+    tickets: &BTreeMap<String, ServiceState>,
+    frozen: &BTreeSet<String>,
+    previous: &ReleasePlan,
+) -> (ReleasePlan, bool) {
+    let (mut movable, mut must_keep_any, mut is_draining) = (BTreeSet::new(), false, false);
+    for (name, state) in tickets.iter().filter(|(_, state)| state.is_granted) {
+        // A planned stop would wait in vain for an unmanaged resource.
+        if state.has_unmanaged_resource || frozen.contains(name) {
+            must_keep_any = true;
+        } else {
+            movable.insert(name.clone());
+            is_draining |= state.is_standby && state.in_transition;
+        }
+    }
+    let has_movable = !movable.is_empty();
+    if !must_keep_any {
+        return (ReleasePlan::All, has_movable);
+    }
+    // A ticket that no site can take stays granted, so only progress prolongs the wait.
+    let plan = ReleasePlan::Only(movable);
+    let has_progressed =
+        if *previous == ReleasePlan::Keep { has_movable } else { plan != *previous };
+    (plan, is_draining || has_progressed)
+}
+
 pub(super) struct SiteStop {
     is_agent_active: watch::Sender<bool>,
     is_node_leaving: watch::Sender<bool>,
-    is_site_stopping: watch::Receiver<bool>,
+    plan: watch::Receiver<ReleasePlan>,
     /// Gets one message when this node may leave.
     pub(super) leave_permit: mpsc::Receiver<()>,
 }
@@ -68,7 +105,7 @@ impl SiteStop {
         Self {
             is_agent_active: watch::channel(false).0,
             is_node_leaving: watch::channel(false).0,
-            is_site_stopping: watch::channel(false).1,
+            plan: watch::channel(ReleasePlan::Keep).1,
             leave_permit: mpsc::channel(1).1,
         }
     }
@@ -76,17 +113,18 @@ impl SiteStop {
     pub(super) fn spawn(config: &SharedConfig, socket: &Path) -> Self {
         let (is_agent_active, active_rx) = watch::channel(false);
         let (is_node_leaving, leaving_rx) = watch::channel(false);
-        let (stopping_tx, is_site_stopping) = watch::channel(false);
+        let (plan_tx, plan) = watch::channel(ReleasePlan::Keep);
         let (permit_tx, leave_permit) = mpsc::channel(1);
         let monitor = SiteMonitor {
             config: config.clone(),
             socket: socket.to_owned(),
             is_agent_active: active_rx,
             version_without_announcements: None,
-            last_granted_at: None,
+            plan: ReleasePlan::Keep,
+            last_releasing_at: None,
         };
-        tokio::spawn(monitor.run(leaving_rx, stopping_tx, permit_tx));
-        Self { is_agent_active, is_node_leaving, is_site_stopping, leave_permit }
+        tokio::spawn(monitor.run(leaving_rx, plan_tx, permit_tx));
+        Self { is_agent_active, is_node_leaving, plan, leave_permit }
     }
 
     pub(super) fn mark_agent_active(&self) {
@@ -103,7 +141,15 @@ impl SiteStop {
     }
 
     pub(super) fn is_site_stopping(&self) -> bool {
-        *self.is_site_stopping.borrow()
+        *self.plan.borrow() == ReleasePlan::All
+    }
+
+    /// Returns `None` unless the site stops, but must keep some of its tickets.
+    pub(super) fn tickets_to_move(&self) -> Option<BTreeSet<String>> {
+        match &*self.plan.borrow() {
+            ReleasePlan::Only(tickets) => Some(tickets.clone()),
+            ReleasePlan::Keep | ReleasePlan::All => None,
+        }
     }
 }
 
@@ -112,15 +158,16 @@ struct SiteMonitor {
     socket: PathBuf,
     is_agent_active: watch::Receiver<bool>,
     version_without_announcements: Option<String>,
-    /// The last time at which the stopping site had a ticket. `None` unless the site is stopping.
-    last_granted_at: Option<Instant>,
+    plan: ReleasePlan,
+    /// The last time at which a release was under way. `None` unless the site is stopping.
+    last_releasing_at: Option<Instant>,
 }
 
 impl SiteMonitor {
     async fn run(
         mut self,
         mut leaving_rx: watch::Receiver<bool>,
-        stopping_tx: watch::Sender<bool>,
+        plan_tx: watch::Sender<ReleasePlan>,
         permit_tx: mpsc::Sender<()>,
     ) {
         let mut leaving_since = None;
@@ -131,13 +178,16 @@ impl SiteMonitor {
             if is_idle_standby && self.version_without_announcements.is_some() {
                 continue;
             }
-            if self.check_site_stop(is_leaving).await == Some(false) {
-                self.last_granted_at = None;
+            if let Some(plan) = self.check_site_stop(is_leaving).await {
+                self.plan = plan;
             }
-            stopping_tx.send_replace(self.last_granted_at.is_some());
+            if self.plan == ReleasePlan::Keep {
+                self.last_releasing_at = None;
+            }
+            plan_tx.send_replace(self.plan.clone());
             // The release follows the stop, and needs this node's vote for the site's journal.
             let is_released =
-                self.last_granted_at.is_none_or(|at| at.elapsed() >= SHUTDOWN_RELEASE_GRACE);
+                self.last_releasing_at.is_none_or(|at| at.elapsed() >= SHUTDOWN_RELEASE_GRACE);
             if is_leaving {
                 let waited = leaving_since.get_or_insert_with(Instant::now).elapsed();
                 if is_released || waited >= MAX_RELEASE_WAIT {
@@ -148,19 +198,19 @@ impl SiteMonitor {
         }
     }
 
-    /// Returns whether the site must release its tickets, or `None` if the node does not answer.
-    async fn check_site_stop(&mut self, is_leaving: bool) -> Option<bool> {
+    /// Returns `None` if the node does not answer.
+    async fn check_site_stop(&mut self, is_leaving: bool) -> Option<ReleasePlan> {
         let ring = call_node_async(&self.socket, GetMembership, CALL_TIMEOUT).await.ok()?;
         if !ring.quorate {
-            return Some(false);
+            return Some(ReleasePlan::Keep);
         }
-        if is_leaving && self.last_granted_at.is_none() {
+        if is_leaving && self.last_releasing_at.is_none() {
             self.version_without_announcements = None;
             self.set_announcement(&ring.node, true).await?;
         }
         let request = GetChangedCib(self.version_without_announcements.clone());
         let Some(xml) = call_node_async(&self.socket, request, CALL_TIMEOUT).await.ok()? else {
-            return Some(false);
+            return Some(ReleasePlan::Keep);
         };
         let cib = spawn_blocking(move || Document::parse(xml).ok()).await.ok()??;
         if transient_attributes(&cib, &ring.node).contains_key(LEAVING_ATTR) != is_leaving {
@@ -178,7 +228,7 @@ impl SiteMonitor {
         if !has_leaving_member {
             self.version_without_announcements =
                 Version::from_element(cib.root()).ok().map(|version| version.to_string());
-            return Some(false);
+            return Some(ReleasePlan::Keep);
         }
         let config = self.config.get();
         // A clean stop decides a tie, unless another node is lost (decision 0086).
@@ -188,23 +238,21 @@ impl SiteMonitor {
                 .iter()
                 .all(|node| node.absence_reason.is_none() || is_confirmed_down(&cib, &node.name));
         if can_keep_lease(&nodes, can_win_tie) {
-            return Some(false);
+            return Some(ReleasePlan::Keep);
         }
         let tickets = config.tickets.iter().map(|ticket| ticket.name.clone()).collect();
         let request = ObserveTickets { tickets, unless_version: None };
         let site = call_node_async(&self.socket, request, CALL_TIMEOUT).await.ok()??;
         // A frozen service may outlast the lease on a node that stays.
-        let freezing = config.tickets_with_freeze_policy();
-        if site.tickets.iter().any(|(name, state)| state.is_granted && freezing.contains(name))
-            && nodes.iter().any(|(_, presence)| *presence != Presence::AbsentOrLeaving)
-        {
-            return Some(false);
+        let mut frozen = config.tickets_with_freeze_policy();
+        if nodes.iter().all(|(_, presence)| *presence == Presence::AbsentOrLeaving) {
+            frozen.clear();
         }
-        if site.tickets.values().any(|state| state.is_granted) {
-            self.last_granted_at = Some(Instant::now());
+        let (plan, is_under_way) = plan_release(&site.tickets, &frozen, &self.plan);
+        if is_under_way {
+            self.last_releasing_at = Some(Instant::now());
         }
-        // A planned stop would wait in vain for an unmanaged resource.
-        Some(!site.tickets.values().any(|state| state.has_unmanaged_resource))
+        Some(if self.last_releasing_at.is_some() { plan } else { ReleasePlan::Keep })
     }
 
     async fn set_announcement(&self, node: &str, is_leaving: bool) -> Option<()> {
@@ -220,7 +268,34 @@ impl SiteMonitor {
 #[cfg(test)]
 mod tests {
     use super::Presence::{AbsentOrLeaving, Stays, StaysWithoutAgent};
-    use super::{Document, LEAVING_ATTR, can_keep_lease, member_presence};
+    use super::{
+        BTreeMap, BTreeSet, Document, LEAVING_ATTR, ReleasePlan, ServiceState, can_keep_lease,
+        member_presence, plan_release,
+    };
+
+    #[test]
+    fn other_tickets_move_beside_a_frozen_or_unmanaged_one() {
+        let granted = ServiceState { is_granted: true, ..ServiceState::default() };
+        let frozen = BTreeSet::from(["files".to_owned()]);
+        let only_web = ReleasePlan::Only(BTreeSet::from(["web".to_owned()]));
+        for (kept, has_unmanaged_resource) in [("files", false), ("mail", true)] {
+            let state = ServiceState { has_unmanaged_resource, ..granted.clone() };
+            let mut tickets = BTreeMap::from([(kept.to_owned(), state)]);
+            assert!(!plan_release(&tickets, &frozen, &ReleasePlan::Keep).1);
+            tickets.insert("web".to_owned(), granted.clone());
+            assert_eq!(
+                plan_release(&tickets, &frozen, &ReleasePlan::Keep),
+                (only_web.clone(), true)
+            );
+            assert!(!plan_release(&tickets, &frozen, &only_web).1, "no move has begun");
+            let draining =
+                ServiceState { is_standby: true, in_transition: true, ..granted.clone() };
+            tickets.insert("web".to_owned(), draining);
+            assert!(plan_release(&tickets, &frozen, &only_web).1);
+            tickets.remove(kept);
+            assert_eq!(plan_release(&tickets, &frozen, &only_web), (ReleasePlan::All, true));
+        }
+    }
 
     #[test]
     fn announcement_of_a_dead_agent_counts_only_while_its_node_shuts_down() {

@@ -127,6 +127,12 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// Begins to ban a resource from the node of its latest failure. Returns false if this kind of
+    /// site cannot do that.
+    fn begin_node_ban(&self, _resource: &str) -> bool {
+        false
+    }
+
     /// Returns true if a ticket that the runner has stopped needs `revoke_manual_grant`.
     fn has_manual_grant(&self, _state: &ServiceState) -> bool {
         false

@@ -44,6 +44,7 @@ pub(crate) struct KeyManager {
     next_file_check_at: Instant,
     next_renewal_at: Instant,
     last_error: String,
+    are_files_unusable: bool,
 }
 
 impl KeyManager {
@@ -60,6 +61,7 @@ impl KeyManager {
             next_file_check_at: now + FILE_CHECK_INTERVAL,
             next_renewal_at: now,
             last_error: String::new(),
+            are_files_unusable: false,
         }
     }
 
@@ -109,7 +111,9 @@ impl KeyManager {
         }
         self.next_file_check_at = Instant::now() + FILE_CHECK_INTERVAL;
         let dir = config.pki_dir();
-        let stored = spawn_blocking(move || MemberCredentials::load(&dir)).await??;
+        let stored = spawn_blocking(move || MemberCredentials::load(&dir)).await?;
+        self.are_files_unusable = stored.is_err();
+        let stored = stored?;
         let is_loaded = self.link.trust_state(&self.tenant).is_some_and(|trust| {
             trust.local_certificate().info == stored.cert_info
                 && trust.key_list().map(Arc::as_ref) == stored.key_list.as_ref()

@@ -173,6 +173,7 @@ pub(crate) async fn maintain_key_list(shared: Arc<AgentContext>) {
     loop {
         let config = shared.config();
         let Some(local_offer) = manager.prepare_offer(&config).await else { return };
+        shared.state().are_key_files_unusable = manager.are_files_unusable;
         for offer in link.take_node_offers().into_iter().chain([local_offer.clone()]) {
             offers.retain(|old| old.certificate.info.key != offer.certificate.info.key);
             offers.push(offer);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tierce_containment::{reset_connections_in_all_namespaces, reset_connections_of_address};
-use tierce_gate::{flush_conntrack_late, list_translated_connections};
+use tierce_gate::{flush_conntrack_late, list_tracked_connections};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 #[derive(Default)]
@@ -31,15 +31,17 @@ impl ConnectionCleanupQueue {
         });
     }
 
-    /// First resets the connections that NAT has led to a container. A failure is only logged,
-    /// because the tracked connections time out by themselves.
-    pub(super) fn flush_conntrack(&mut self, ip: IpAddr) {
+    /// First resets the connections that NAT or a route has led to a container. A failure is only
+    /// logged, because the tracked connections time out by themselves.
+    pub(super) fn flush_conntrack(&mut self, ip: IpAddr, is_host_address: bool) {
         let has_reopened = self.reopen_check(ip);
         self.enqueue(move || {
             // Only the entries tell which sockets of a container belong to the address. If they
             // cannot be listed, the flush fails too, and logs that.
-            let translated = list_translated_connections(ip).unwrap_or_default();
-            if let Err(reason) = reset_connections_in_all_namespaces(&translated, &has_reopened) {
+            let mut forwarded = list_tracked_connections(ip).unwrap_or_default();
+            // Searching the namespaces is costly, and `reset_sockets` covers the host's servers.
+            forwarded.retain(|(server, _)| !is_host_address || server.ip() != ip);
+            if let Err(reason) = reset_connections_in_all_namespaces(&forwarded, &has_reopened) {
                 tracing::warn!(%ip, %reason, "cannot reset connections; a stop may wait for them");
             }
             if let Err(reason) = flush_conntrack_late(ip, has_reopened) {

@@ -336,7 +336,7 @@ impl RunnerTask {
     fn open_endpoints(&mut self, now: HolderTime, index: usize, operation_id: u64, term: Term) {
         let deadline = self.endpoints_shut_at(index);
         let settings = &self.tickets[index].settings;
-        match self.endpoints.open(settings, term, deadline) {
+        match self.endpoints.open(settings, term, deadline).map(drop) {
             Ok(()) if !settings.dns.is_empty() => {
                 self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);

@@ -126,6 +126,8 @@ impl RunnerTask {
         let prepared = self.endpoints.prepare_reloaded(&new);
         let may_have_set_addresses = prepared.is_ok();
         let result = prepared.and_then(|()| self.endpoints.open(&new, term, Some(deadline)));
+        // A reload must not replace a working address with one that cannot be set.
+        let result = result.and_then(|skipped| skipped.map_or(Ok(()), Err));
         let mut retired = match result {
             Ok(()) => std::mem::replace(&mut self.tickets[index].settings, new),
             Err(_) => new,

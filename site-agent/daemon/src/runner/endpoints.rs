@@ -176,12 +176,17 @@ impl Endpoints {
 
     /// Opens the gate, adds the address and announces the routes. The kernel shuts the gate and
     /// removes the address at `deadline` unless they are renewed.
+    ///
+    /// An address whose interface is missing or lacks IPv6 is skipped if another one works, and its
+    /// error is returned in `Ok`. Renewals retry it, and `health` reports the interface, which
+    /// leads to a handover. Other errors stay fatal, because nothing else would move the ticket.
     pub(crate) fn open(
         &mut self,
         settings: &TicketSettings,
         term: Term,
         deadline: Option<HolderTime>,
-    ) -> Result<(), EndpointError> {
+    ) -> Result<Option<EndpointError>, EndpointError> {
+        let mut skipped = Vec::new();
         for address in &settings.addresses {
             let deadline = if settings.lease_loss_action == LeaseLossAction::Freeze {
                 None
@@ -190,7 +195,15 @@ impl Endpoints {
             };
             self.connection_cleanup.mark_reopened(address.ip);
             self.open_gate(settings, address, deadline)?;
-            self.add_address(address, deadline)?;
+            match self.add_address(address, deadline) {
+                Err(EndpointError::Address(
+                    error @ (VipError::Ipv6Disabled | VipError::NoInterface(_)),
+                )) if skipped.len() + 1 < settings.addresses.len() => {
+                    tracing::warn!(ip = %address.ip, reason = %error, "cannot set the address");
+                    skipped.push(EndpointError::Address(error));
+                }
+                result => result?,
+            }
         }
         self.announce_address(settings);
         tracing::debug!(ticket = %settings.name, %term, "address open");
@@ -198,7 +211,7 @@ impl Endpoints {
             self.route_announcers.announce(route, term)?;
         }
         tracing::debug!(ticket = %settings.name, %term, "routes announced");
-        Ok(())
+        Ok(skipped.pop())
     }
 
     fn open_gate(
@@ -291,7 +304,7 @@ impl Endpoints {
         }
         // The connections that a standby forwards lead to the holder, and must go on.
         if gate_result.is_some() && address.when_shut != ShutPolicy::Forward {
-            self.connection_cleanup.flush_conntrack(address.ip);
+            self.connection_cleanup.flush_conntrack(address.ip, address.interface.is_some());
         }
         match gate_result {
             None | Some(Ok(()) | Err(GateError::NotGuarded(_))) => delete_result,

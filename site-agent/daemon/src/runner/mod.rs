@@ -54,6 +54,7 @@ mod removed;
 mod root_fs;
 mod route_sweep;
 mod settings;
+mod settings_reload;
 mod site_monitor;
 mod stop_ticket;
 pub mod trial;

@@ -83,6 +83,22 @@ impl SiteMonitor {
         self.backend.stopped_cluster_finding(ticket)
     }
 
+    /// A node that leaves Pacemaker during maintenance keeps its resources running, but the CIB
+    /// shows them as stopped.
+    fn left_running_finding(&self, ticket: &str) -> Option<Finding> {
+        let state = self.observation.tickets.get(ticket)?;
+        let is_missing = state.idle_finding.is_some() || state.missing_resource_finding.is_some();
+        if !(self.observation.is_out_of_service && state.is_granted && is_missing) {
+            return None;
+        }
+        let (followers, online) = (self.backend.follower_leases()?, &self.observation.online_nodes);
+        let node = followers.find_busy_offline_node(ticket, online, clock::now())?;
+        Some(Finding::site_fault(
+            format!("{node} has left Pacemaker, and may still run {ticket} unmonitored"),
+            remedy!("on {node}, before any maintenance ends: systemctl start pacemaker"),
+        ))
+    }
+
     /// Explains why the cluster does not start the service of a held ticket. Ignores an observation
     /// from before this agent's last action on the ticket.
     pub(super) fn not_running_finding(
@@ -94,6 +110,13 @@ impl SiteMonitor {
         // stopped, although they still run.
         if self.not_ready_reason().is_some() {
             return self.stopped_cluster_finding(&settings.name);
+        }
+        if self.left_running_finding(&settings.name).is_some() {
+            return None;
+        }
+        let detector = self.crash_loop_detectors.get(&settings.name);
+        if let Some(reason) = detector.and_then(CrashLoopDetector::unrecovered_reason) {
+            return Some(Finding::not_running(reason, Tierce::Cluster));
         }
         let state = self
             .observation
@@ -162,6 +185,8 @@ impl SiteMonitor {
         let primaries = tickets.filter_map(|settings| self.cannot_promote_finding(settings));
         let mut findings: Vec<_> = primaries.chain(self.observation.findings.clone()).collect();
         findings.extend(self.lasting_poll_error_finding());
+        let observed = self.observation.tickets.keys();
+        findings.extend(observed.filter_map(|ticket| self.left_running_finding(ticket)));
         if let Some(followers) = self.backend.follower_leases() {
             let guard_errors =
                 followers.recent_guard_status(self.follower_silence_timeout, clock::now());
@@ -406,8 +431,25 @@ impl RunnerTask {
             let detector = self.site_monitor.crash_loop_detectors.entry(name.clone()).or_default();
             if let Some(resource) = detector.record_fail_counts(now, &state.fail_counts) {
                 let reason = format!("{resource} fails again after each restart");
+                let node_count = self.site_monitor.observation.nodes_in_service.len();
+                // The last node gets a ban too, so that the retry lifts all of them.
+                if node_count > 1
+                    && self.backend.begin_node_ban(resource)
+                    && detector.has_untried_node(resource, node_count)
+                {
+                    return self.log_and_record_warning(
+                        index,
+                        &format!("{reason}, so it leaves its node"),
+                    );
+                }
                 return self.step_state_machine(now, index, Input::AbandonStart(reason));
             }
+        } else if matches!(entry.state_machine.phase(), RunPhase::Failed | RunPhase::Starting) {
+            self.site_monitor
+                .crash_loop_detectors
+                .entry(name.clone())
+                .or_default()
+                .record_outage(now);
         } else {
             self.site_monitor.crash_loop_detectors.remove(name);
         }

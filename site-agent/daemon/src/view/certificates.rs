@@ -21,6 +21,7 @@ pub(crate) struct KeyListState {
     pub(crate) certificates: Vec<CertificateView>,
     pub(crate) authority: Option<AuthorityView>,
     pub(crate) is_local_key_listed: bool,
+    pub(crate) are_files_unusable: bool,
     pub(crate) refusals: Vec<CertificateRefusal>,
     /// The version of the list that has last removed a node of this site.
     pub(crate) last_node_removal: Option<u64>,
@@ -41,6 +42,7 @@ impl KeyListState {
             authority: location
                 .map(|at| AuthorityView { site: at.site.to_string(), node: at.node }),
             is_local_key_listed: list.is_some_and(|l| l.is_listed(&local)),
+            are_files_unusable: false,
             refusals: link.certificate_refusals(&tenant),
             untrusted_node_addresses: link.untrusted_node_addresses(),
             is_shared_key_exposed: list
@@ -104,6 +106,13 @@ impl AgentSnapshot {
                 format!("{text}, and no machine has the authority"),
                 remedy!("restore its folder and restart that agent, or: {new_authority}"),
             ),
+        })
+    }
+
+    pub(super) fn unusable_key_files_finding(&self) -> Option<Finding> {
+        self.local.keys.are_files_unusable.then(|| {
+            let text = "the key files are missing or damaged, so the agent cannot start again";
+            Finding::site_fault(text, Tierce::Doctor)
         })
     }
 

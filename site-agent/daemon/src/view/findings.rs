@@ -640,6 +640,7 @@ impl AgentSnapshot {
         if guarded && local.runner.guard_error.is_some() && !local.runner.tickets.is_empty() {
             findings.push(Finding::site_fault("the guard does not answer", read_logs_remedy()));
         }
+        findings.extend(self.unusable_key_files_finding());
         if local.is_disk_full {
             let remedy = remedy!("free some space: df {}", self.config.data.display());
             let text = "the disk is full, so this site may be unable to vote";

@@ -177,7 +177,10 @@ impl AgentSnapshot {
             },
             is_fsync_measured: fsync_us != 0,
             certificate_lifetime_left: certificate_remaining,
-            keys: keys.unwrap_or_default(),
+            keys: certificates::KeyListState {
+                are_files_unusable: state.are_key_files_unusable,
+                ..keys.unwrap_or_default()
+            },
         };
         drop(state);
         Self { member_state, local, config, ticket_config_indices: OnceLock::new() }

@@ -205,7 +205,21 @@ impl Node {
         state.is_some_and(|t| is_true(t.attr("granted")) || is_true(t.attr(RELEASING_ATTRIBUTE)))
     }
 
-    /// The end of the lease that was extended last, even if it has passed. Only for display.
+    /// A replica from disk has no status, so a stalled or absent node may run resources of which it
+    /// knows nothing. The agent must then wait for the old lease (R5e), which it skips if it gets a
+    /// deadline. The journal is confirmed only after that wait.
+    pub(super) fn forget_deadline_during_cold_start(&mut self) {
+        if self.replica.is_awaiting_snapshot() {
+            self.leases.was_journal_complete = false;
+        } else if self.journal().is_complete {
+            self.leases.was_journal_complete = true;
+        } else if !self.leases.was_journal_complete {
+            self.leases.last_deadline = None;
+        }
+    }
+
+    /// The end of the lease that was extended last, even if it has passed. `None` while the site
+    /// waits for the lease from before its cold start.
     pub fn last_lease_deadline(&self) -> Option<Duration> {
         self.leases.last_deadline.map(|deadline| Duration::from_nanos(deadline.as_nanos()))
     }

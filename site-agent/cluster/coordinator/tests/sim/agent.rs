@@ -81,6 +81,11 @@ impl SimSite {
         self.schedule_event(AGENT_START_DELAY, i, Event::AgentStarted);
     }
 
+    /// Without a deadline, an agent with an unconfirmed journal waits for the previous lease.
+    pub fn knows_lease_deadline(&self, i: usize) -> bool {
+        self.machines[i].node.last_lease_deadline().is_some()
+    }
+
     /// Returns the running machine whose agent was activated and whose ring is quorate.
     pub fn renewing_agent(&self) -> Option<usize> {
         self.machines.iter().position(|m| {

@@ -9,7 +9,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::simulate::crm_mon_xml;
-use tierce_scheduler::{JobKind, Task};
+use tierce_scheduler::{JobKind, Task, strip_instance_number};
 
 use super::edit::{ban_from_node, top_level_resource};
 use super::nvpairs::NvPairSets;
@@ -233,6 +233,38 @@ pub fn clean_up_resource(socket: &Path, resource: &str) -> Result<(), CommandErr
     .map(drop)
 }
 
+/// Raises the resource's fail count to `INFINITY` on the node of its latest failure, as a failed
+/// start does. Does nothing if it has no failure.
+///
+/// # Errors
+///
+/// Fails if the node is unreachable or refuses the change.
+pub fn ban_from_last_failed_node(socket: &Path, resource: &str) -> Result<(), CommandError> {
+    super::run_and_submit_changes(socket, |context| {
+        let change = escalate_last_failure(&context.cib, resource);
+        Ok(CommandOutput::from_status_changes(change.into_iter().collect()))
+    })
+    .map(drop)
+}
+
+fn escalate_last_failure(cib: &Document, resource: &str) -> Option<StatusChange> {
+    let prefix = format!("last-failure-{resource}#");
+    let failures = cib.root().child("status")?.descendants().filter_map(|pair| {
+        let op = pair.attr("name")?.strip_prefix(prefix.as_str())?;
+        let node =
+            std::iter::successors(Some(pair), |e| e.parent()).find_map(|e| e.attr("uname"))?;
+        Some((pair.attr("value")?.parse::<i64>().ok()?, node, op))
+    });
+    let (timestamp, node, op) = failures.max()?;
+    Some(StatusChange::CountFailure {
+        node: node.to_owned(),
+        rsc: resource.to_owned(),
+        op: op.to_owned(),
+        timestamp,
+        increment: Some(tierce_cib::values::INFINITY),
+    })
+}
+
 /// No probe can check a deleted resource. So if its stop has failed, a cleanup that names it counts
 /// as the operator's word that it has stopped. Returns `None` for any other resource.
 fn confirm_orphan_stop(cib: &Document, id: &str, node: Option<&str>) -> Option<CommandOutput> {
@@ -244,7 +276,7 @@ fn confirm_orphan_stop(cib: &Document, id: &str, node: Option<&str>) -> Option<C
     for state in states.filter(|s| node.is_none_or(|node| s.attr("uname") == Some(node))) {
         let name = state.attr("uname").unwrap_or_default();
         let failed = state.descendants().filter(|history| history.children().any(is_failed_stop));
-        for rsc in failed.filter_map(Element::id).filter(|rsc| rsc.split(':').next() == Some(id)) {
+        for rsc in failed.filter_map(Element::id).filter(|rsc| strip_instance_number(rsc) == id) {
             let (node, rsc) = (name.to_owned(), rsc.to_owned());
             changes.extend([
                 StatusChange::ClearFailures { node: node.clone(), rsc: rsc.clone(), op: None },
@@ -322,7 +354,7 @@ fn drop_unsafe_history_deletions(
     let dependencies = ticket_dependencies(&context.cib);
     changes.retain(|change| {
         let StatusChange::DeleteHistory { node, rsc, .. } = change else { return true };
-        let dependency = rsc.split(':').next().and_then(|id| dependencies.get(id));
+        let dependency = dependencies.get(strip_instance_number(rsc));
         dependency.is_none_or(|dependency| dependency.loss_effect_by_ticket.is_empty())
             || probes.iter().any(|probe| probe.node == *node && probe.rsc == *rsc)
     });

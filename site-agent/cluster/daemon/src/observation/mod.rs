@@ -29,8 +29,11 @@ use crate::repairs::{self, RepairEvent};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SiteObservation {
     /// The version of the CIB that was observed. The agent needs no new observation while this
-    /// version stays the same.
+    /// version stays the same. `None` at a Pacemaker site.
     pub cib_version: Option<String>,
+    /// The root element of Pacemaker's CIB, and the number of the period in which it was evaluated.
+    #[serde(skip)]
+    pub pacemaker_cache_key: Option<(String, i64)>,
     /// The state of each requested ticket, by name.
     pub tickets: BTreeMap<String, ServiceState>,
     /// The resources that depend on each ticket, keyed by ticket name. A ticket without resources

@@ -13,7 +13,10 @@ use tierce_cib::values::parse_score;
 use tierce_cib::views::teardown::ticket_teardowns;
 use tierce_cib::views::ticket_deps::resources_with_meta_attribute;
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::{BuiltinScoreRule, Error, Plan, ResourceExplanation, ScoreSource, schedule};
+use tierce_scheduler::{
+    BuiltinScoreRule, Error, Plan, ResourceExplanation, ScoreSource, schedule,
+    strip_instance_number,
+};
 
 use crate::inventory::planned_stop_timeouts_by_ticket;
 use down_reason::DownReason;
@@ -214,7 +217,7 @@ fn resources_with_pending_action(doc: &Document) -> BTreeSet<String> {
         status.into_iter().flat_map(Element::descendants).filter(|e| e.name() == "lrm_resource");
     let is_pending = |e: &Element<'_>| e.children().any(|op| op.attr("op-status") == Some("-1"));
     let names = resources.filter(is_pending).filter_map(Element::id);
-    names.map(|id| id.split(':').next().unwrap_or(id).to_owned()).collect()
+    names.map(|id| strip_instance_number(id).to_owned()).collect()
 }
 
 /// The facts from the CIB that the scheduler's plan does not expose.
@@ -239,7 +242,7 @@ fn service_state_from_dependents(
         let promoted = matches!(role.as_deref(), Some("Promoted" | "Master"));
         for primitive in plan.primitive_ids(rsc) {
             let Some(explanation) = plan.explain(&primitive) else { continue };
-            let name = primitive.split(':').next().unwrap_or(&primitive);
+            let name = strip_instance_number(&primitive);
             if !promoted || explanation.role == "Promoted" {
                 state.active_resources.extend(
                     explanation.active_on.iter().map(|node| format!("{primitive} on {node}")),

@@ -13,7 +13,10 @@ use tierce_containment::Lease;
 use tierce_coordinator::Role;
 use tierce_executor::ManagedUnit;
 use tierce_executor::record::{ResourceRecord, ResourceRecordStore};
-use tierce_scheduler::{ConfiguredResourceInfo, Operation, PreparedCluster, Task as OperationTask};
+use tierce_scheduler::{
+    ConfiguredResourceInfo, Operation, PreparedCluster, Task as OperationTask,
+    strip_instance_number,
+};
 
 use super::{NodeTask, read_clock};
 use crate::guard::{GuardHandle, kernel_enforced_lease};
@@ -119,7 +122,7 @@ impl RunningResources {
 
     /// Returns a record of the resource `id`, or of one of its clone instances (`id:N`).
     pub(super) fn find_record(&self, id: &str) -> Option<&ResourceRecord> {
-        self.records.values().find(|record| record.id.split(':').next() == Some(id))
+        self.records.values().find(|record| strip_instance_number(&record.id) == id)
     }
 
     pub(super) fn resource_ids(&self) -> BTreeSet<String> {

@@ -4,6 +4,7 @@ use tierce_cib::views::orphans::configured_primitive_ids;
 use tierce_cib::xml::Element;
 use tierce_coordinator::Role;
 use tierce_scheduler::history::{GuardedOrphan, StatusChange};
+use tierce_scheduler::strip_instance_number;
 
 use super::{NodeTask, read_clock};
 use crate::findings::find_node_state;
@@ -24,7 +25,7 @@ impl NodeTask {
         for rsc in self.running_resources.resource_ids() {
             let mut elements =
                 find_node_state(cib, node).into_iter().flat_map(Element::descendants);
-            if configured.contains(rsc.split(':').next().unwrap_or_default())
+            if configured.contains(strip_instance_number(&rsc))
                 || elements.any(|e| e.name() == "lrm_resource" && e.id() == Some(rsc.as_str()))
             {
                 continue;
@@ -53,7 +54,7 @@ impl NodeTask {
     /// Otherwise the guard would repeat the failed stop at the end of the lease, and then take its
     /// last resort.
     pub(super) fn forget_stopped_orphan(&mut self, rsc: &str) {
-        let id = rsc.split(':').next().unwrap_or(rsc);
+        let id = strip_instance_number(rsc);
         if configured_primitive_ids(self.node.cib()).contains(id) {
             return;
         }

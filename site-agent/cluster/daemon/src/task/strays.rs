@@ -14,7 +14,9 @@ use tierce_cib::time::Moment;
 use tierce_cib::xml::{Document, Element};
 use tierce_coordinator::Role;
 use tierce_scheduler::history::StatusChange;
-use tierce_scheduler::{JobKind, Operation, PreparedCluster, Task as OperationTask};
+use tierce_scheduler::{
+    JobKind, Operation, PreparedCluster, Task as OperationTask, strip_instance_number,
+};
 use tokio::task::{AbortHandle, spawn_blocking};
 
 use super::{BackgroundTaskOutcome, NodeTask, read_clock};
@@ -139,7 +141,8 @@ impl NodeTask {
 /// on `node`, and not started there.
 fn possible_new_names(cib: &Document, node: &str, rsc: &str) -> Vec<String> {
     let is_configured = |id: &str| {
-        config_section_descendants(cib, "resources").any(|e| e.id() == id.split(':').next())
+        config_section_descendants(cib, "resources")
+            .any(|e| e.id() == Some(strip_instance_number(id)))
     };
     if is_configured(rsc) {
         return Vec::new();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::Serialize;
-use tierce_cluster::commands::clean_up_resource;
+use tierce_cluster::commands::{ban_from_last_failed_node, clean_up_resource};
 use tierce_cluster::control::{
     ControlError, HeldLease, NODE_CALL_TIMEOUT, NodeError, call_node, call_node_async,
 };
@@ -153,6 +153,17 @@ impl SiteBackend for NativeCluster {
         let stranded =
             (state.is_granted && state.is_stuck_down).then_some(CorrectiveAction::GiveUpIfBlocked);
         state.failure_reason.clone().map(CorrectiveAction::GiveUp).or(stranded)
+    }
+
+    /// Once no node is left, the next `wait_for_start` lifts the bans.
+    fn begin_node_ban(&self, resource: &str) -> bool {
+        let (socket, resource) = (self.node_socket.clone(), resource.to_owned());
+        spawn_blocking(move || {
+            if let Err(error) = ban_from_last_failed_node(&socket, &resource) {
+                tracing::warn!(%resource, %error, "cannot ban a crashing resource from its node");
+            }
+        });
+        true
     }
 
     fn unused_ticket_policy(&self) -> UnusedTicketPolicy {

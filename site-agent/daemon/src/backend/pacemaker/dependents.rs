@@ -20,10 +20,10 @@ use tierce_reconciler::{
     DropInRepairTarget, GateRepairTarget, ReconcileReport, Reconciler, RepairTarget,
 };
 use tierce_remedy::{Tierce, remedy};
-use tierce_scheduler::{PreparedCluster, StopOperation, schedule};
+use tierce_scheduler::{PreparedCluster, StopOperation, schedule, strip_instance_number};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{BackendError, current_moment, run_pacemaker_command};
 use crate::backend::limits::{CLUSTER_REQUEST_TIMEOUT, SYSTEMD_UNIT_CHECK_INTERVAL};
@@ -261,6 +261,30 @@ impl DependentResourceTracker {
         self.runtime_marker_path(ticket, "open").exists()
     }
 
+    /// Takes deleted scripts for which [`has_detached_twin`] holds, and returns those that still
+    /// need a stop. That includes each one whose probes have not ended by `deadline`.
+    pub(super) async fn exclude_renamed_scripts(
+        &self,
+        scripts: Vec<ResourceRecord>,
+        deadline: Instant,
+    ) -> Vec<ResourceRecord> {
+        let Ok(executor) = self.executor() else { return scripts };
+        let mut remaining = Vec::new();
+        for old in scripts {
+            let agents = BTreeSet::from([old.agent.clone()]);
+            // One probe that finds it stopped is final, because a later one could find its twin.
+            let is_gone = Box::pin(async {
+                !own_params(&old.params).is_empty()
+                    || executor.probe_finds_stopped(&old).await
+                    || is_running_under_new_id(executor, &old, &agents).await
+            });
+            if !timeout_at(deadline, is_gone).await.unwrap_or(false) {
+                remaining.push(old);
+            }
+        }
+        remaining
+    }
+
     fn may_start(&self, record: &ResourceRecord) -> bool {
         record.tickets.iter().all(|ticket| self.are_starts_permitted(ticket))
     }
@@ -307,8 +331,7 @@ fn may_run_untracked(old: &ResourceRecord, current: &[ResourceRecord]) -> bool {
 /// Ignores rules, templates and inherited parameters. Without parameters, the id may identify a
 /// resource, so nothing matches, and [`is_running_under_new_id`] decides.
 fn has_identical_primitive(doc: &Document, agent: &str, params: &BTreeMap<String, String>) -> bool {
-    let own = params.iter().filter(|(name, _)| !is_pacemaker_param(name));
-    let expected: BTreeSet<_> = own.map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let expected = own_params(params);
     !expected.is_empty()
         && doc.root().descendants().filter(|e| e.name() == "primitive").any(|primitive| {
             let parts = ["class", "provider", "type"].into_iter().filter_map(|a| primitive.attr(a));
@@ -317,6 +340,26 @@ fn has_identical_primitive(doc: &Document, agent: &str, params: &BTreeMap<String
                 pairs.filter_map(|pair| pair.attr("name").zip(pair.attr("value"))).collect();
             parts.eq(agent.split(':')) && actual == expected
         })
+}
+
+fn own_params(params: &BTreeMap<String, String>) -> BTreeSet<(&str, &str)> {
+    let own = params.iter().filter(|(name, _)| !is_pacemaker_param(name));
+    own.map(|(name, value)| (name.as_str(), value.as_str())).collect()
+}
+
+/// True if `doc` has a resource with the agent and parameters of `old`, and `dependents` has none.
+pub(super) fn has_detached_twin(
+    doc: &Document,
+    old: &ResourceRecord,
+    dependents: &[ResourceRecord],
+) -> bool {
+    let params = own_params(&old.params);
+    !dependents.iter().any(|new| new.agent == old.agent && own_params(&new.params) == params)
+        && if params.is_empty() {
+            agents_without_params(doc).contains(&old.agent)
+        } else {
+            has_identical_primitive(doc, &old.agent, &old.params)
+        }
 }
 
 fn agents_without_params(doc: &Document) -> BTreeSet<String> {
@@ -427,7 +470,7 @@ impl UnitSupervisor {
         for record in &records {
             if executor.is_systemd_unit(record)
                 && let Containment::Uncontained(reason) = executor.containment(&record.to_spec()?)
-                && let id = record.id.split(':').next().unwrap_or_default()
+                && let id = strip_instance_number(&record.id)
                 && let json = serde_json::to_string(&reason).unwrap_or_default()
                 && reports.remove(id).as_ref() != Some(&json)
             {

@@ -173,6 +173,24 @@ impl FollowerLeases {
             })
     }
 
+    /// Finds a polling follower that is not `online` in Pacemaker, and whose probes have not found
+    /// the ticket's resources stopped.
+    pub(crate) fn find_busy_offline_node(
+        &self,
+        ticket: &str,
+        online: &[String],
+        now: HolderTime,
+    ) -> Option<String> {
+        let table = self.lock_table();
+        let found = table.followers.iter().find(|&(node, follower)| {
+            !node.is_empty()
+                && !online.contains(node)
+                && now.since(follower.last_request_at) < FOLLOWER_SILENCE_TIMEOUT
+                && !follower.idle_tickets.iter().any(|idle| idle == ticket)
+        });
+        found.map(|(node, _)| node.clone())
+    }
+
     /// Lists only followers that have sent a request recently.
     pub(crate) fn followers_with_guard(&self, now: HolderTime) -> Vec<String> {
         let recent = self.recent_guard_status(FOLLOWER_SILENCE_TIMEOUT, now).into_iter();
@@ -282,5 +300,17 @@ mod tests {
     #[test]
     fn malformed_request_gets_empty_response() {
         assert!(FollowerLeases::default().handle_encoded_request(b"{").is_empty());
+    }
+
+    #[test]
+    fn offline_follower_is_busy_until_it_reports_idle_or_falls_silent() {
+        let (leases, now) = (FollowerLeases::default(), HolderTime::default());
+        let busy = LeaseRequest { node: "n2".to_owned(), ..LeaseRequest::default() };
+        leases.handle_request(busy.clone(), now);
+        assert_eq!(leases.find_busy_offline_node("t", &[], now).as_deref(), Some("n2"));
+        assert_eq!(leases.find_busy_offline_node("t", &["n2".to_owned()], now), None);
+        assert_eq!(leases.find_busy_offline_node("t", &[], now + FOLLOWER_SILENCE_TIMEOUT), None);
+        leases.handle_request(LeaseRequest { idle_tickets: vec!["t".to_owned()], ..busy }, now);
+        assert_eq!(leases.find_busy_offline_node("t", &[], now), None);
     }
 }

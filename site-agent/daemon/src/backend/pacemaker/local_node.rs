@@ -12,14 +12,18 @@ use std::sync::Arc;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use tierce_cib::views::orphans::configured_primitive_ids;
 use tierce_executor::emergency::EmergencyStop;
 use tierce_executor::inventory::is_unit_under_pacemaker;
 use tierce_executor::record::{ResourceRecord, UnreadableRecord};
+use tierce_scheduler::strip_instance_number;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::cib::allow_attribute_name;
-use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};
+use super::dependents::{
+    DependentResourceTracker, NODE_NAME_PARAM, has_detached_twin, to_resource_records,
+};
 use super::observation::read_cluster_and_record_dependents;
 use super::{
     BackendError, LocalStopListing, SiteObservation, local_stop_operations, run_pacemaker_command,
@@ -121,9 +125,9 @@ pub(super) async fn stop_dependents(
     let mut withdrawn = timeout_at(after_fraction(8), &mut withdrawal).await.ok();
     let (mut is_listed, mut is_idle) = (!records.is_empty(), false);
     let may_wait = || lease_stop_at >= give_up_at && is_pacemaker_running();
-    let mut forgotten = Vec::new();
+    let (mut forgotten, mut twinned) = (Vec::new(), Vec::new());
     while withdrawn.is_some() && Instant::now() < pacemaker_deadline {
-        let LocalStopListing { stops, orphans, configured_ids } =
+        let LocalStopListing { stops, orphans, cib } =
             match local_stop_operations(ticket, pacemaker_deadline).await {
                 Ok(listing) => listing,
                 Err(error) if may_wait() => return Err(error),
@@ -137,10 +141,12 @@ pub(super) async fn stop_dependents(
         for old in records.iter().filter(|old| old.active && !is_unit(old)) {
             let is_known = orphans.contains(&old.id)
                 || listed.iter().any(|new| new.id == old.id)
-                || configured_ids.contains(old.id.split(':').next().unwrap_or_default());
+                || configured_primitive_ids(&cib).contains(strip_instance_number(&old.id));
             if !is_known {
+                let has_twin = has_detached_twin(&cib, old, &listed);
+                let scripts = if has_twin { &mut twinned } else { &mut forgotten };
                 // A promotion stays active, or a missing agent would count as proof of its end.
-                forgotten.push(ResourceRecord { active: old.promoted, ..old.clone() });
+                scripts.push(ResourceRecord { active: old.promoted, ..old.clone() });
             }
         }
         records.retain(|old| {
@@ -173,6 +179,8 @@ pub(super) async fn stop_dependents(
         tracing::warn!("cannot record the stop of {ticket}; Pacemaker will count a failure: {e}");
     }
     records.extend(forgotten);
+    let probe_until = Instant::now() + (pacemaker_deadline - Instant::now()) / 2;
+    records.extend(dependents.exclude_renamed_scripts(twinned, probe_until).await);
     let late_withdrawal = async {
         if withdrawn.is_none() {
             tokio::select! {

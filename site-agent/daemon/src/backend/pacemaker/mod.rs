@@ -462,6 +462,9 @@ async fn put_ticket_on_standby(
     if has_newer_term_in_cib(lease, deadline).await {
         return Ok(());
     }
+    if let Some(tickets) = dependents.known_tickets_including(name) {
+        observation::wait_for_constraint_pruning(tickets, deadline).await;
+    }
     if let Err(error) = run_crm_ticket(name, &CRM_TICKET_STANDBY_ARGS, deadline).await {
         return if query_service_state(name, deadline).await?.is_granted {
             Err(error)
@@ -551,11 +554,10 @@ async fn local_stop_operations(
 ) -> Result<LocalStopListing, BackendError> {
     let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
     with_cib(deadline, move |doc| {
-        let primitives = doc.root().descendants().filter(|e| e.name() == "primitive");
-        let configured_ids = primitives.filter_map(|e| e.id().map(str::to_owned)).collect();
+        let cib = doc.clone();
         let plan = schedule(doc, current_moment()?).map_err(BackendError::invalid_cib)?;
         let (stops, orphans) = (plan.stop_operations(&name, &node), plan.active_orphans_on(&node));
-        Ok(LocalStopListing { stops, orphans, configured_ids })
+        Ok(LocalStopListing { stops, orphans, cib })
     })
     .await
 }
@@ -564,7 +566,7 @@ struct LocalStopListing {
     stops: Vec<StopOperation>,
     /// The ids of the deleted resources that Pacemaker knows to be active on this node.
     orphans: BTreeSet<String>,
-    configured_ids: BTreeSet<String>,
+    cib: Document,
 }
 
 /// Reads the CIB and evaluates it on another thread, so that a slow scheduler run does not delay

@@ -22,7 +22,7 @@ use super::{
     BackendError, SiteObservation, cib, current_moment, local_node_name, run_pacemaker_command,
     with_cib,
 };
-use crate::backend::limits::{CLUSTER_REQUEST_TIMEOUT, UNIT_UNBIND_DELAY};
+use crate::backend::limits::{CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT, UNIT_UNBIND_DELAY};
 
 const SAVED_CIB_PATH: &str = "/var/lib/pacemaker/cib/cib.xml";
 
@@ -46,6 +46,21 @@ pub(super) async fn repair_constraints(
         }
     }
     last
+}
+
+/// Gives the poll time to delete the constraint of a resource that was just detached from its
+/// ticket. That constraint would stop the resource together with the ticket.
+pub(super) async fn wait_for_constraint_pruning(tickets: Vec<String>, deadline: Instant) {
+    let deadline = deadline.min(Instant::now() + UNIT_UNBIND_DELAY * 2);
+    while Instant::now() < deadline {
+        let tickets = tickets.clone();
+        let repairs =
+            with_cib(deadline, move |doc| Ok(cib::plan_constraint_repairs(doc, &tickets))).await;
+        if !repairs.unwrap_or_default().iter().any(cib::ConstraintRepair::is_deletion) {
+            return;
+        }
+        sleep(CLUSTER_POLL_INTERVAL).await;
+    }
 }
 
 async fn try_repair_constraints(
@@ -78,8 +93,8 @@ pub(super) async fn observe_and_repair_constraints(
     let is_unfit = last.findings.iter().any(|finding| finding.cause == Cause::StandbyUnfit);
     let period =
         if is_unfit { Timestamp::now().as_second() / UNFIT_SITE_RECHECK_SECONDS } else { 0 };
-    let version = Some(format!("{header}{period}"));
-    if version == last.cib_version {
+    let pacemaker_cache_key = Some((header, period));
+    if pacemaker_cache_key == last.pacemaker_cache_key {
         return Ok(last);
     }
     let has_leftovers = is_active_agent && repair_constraints(tickets, false, deadline).await?;
@@ -100,7 +115,7 @@ pub(super) async fn observe_and_repair_constraints(
         last.operation_results,
         &mut observation.operation_results,
     );
-    Ok(SiteObservation { cib_version: version, ..observation })
+    Ok(SiteObservation { pacemaker_cache_key, ..observation })
 }
 
 fn log_cluster_changes(previous: &SiteObservation, current: &SiteObservation) {
@@ -204,7 +219,22 @@ impl SavedConfiguration {
 
 #[cfg(test)]
 mod tests {
+    use super::super::dependents::has_detached_twin;
     use super::*;
+
+    #[test]
+    fn twin_of_a_deleted_script_counts_only_outside_the_ticket() {
+        let xml = "<cib><configuration><crm_config/><nodes><node id='1' uname='n1'/></nodes>
+            <resources><primitive id='new' class='ocf' provider='p' type='flag'/></resources>
+            <constraints><rsc_ticket id='c' rsc='new' ticket='t'/></constraints>
+            </configuration></cib>";
+        let saved = SavedConfiguration::parse(xml, "n1".to_owned(), &["t".to_owned()]).unwrap();
+        let old = ResourceRecord { id: "old".to_owned(), ..saved.dependents[0].clone() };
+        let doc = Document::parse(xml).unwrap();
+        assert!(has_detached_twin(&doc, &old, &[]));
+        assert!(!has_detached_twin(&doc, &old, &saved.dependents));
+        assert!(!has_detached_twin(&Document::new("cib"), &old, &[]));
+    }
 
     #[test]
     fn saved_configuration_lists_other_nodes_and_dependents_only_for_a_known_node() {

@@ -132,6 +132,10 @@ pub(super) struct NameState {
     is_in_sync: bool,
     has_succeeded: bool,
     destination: Destination,
+    /// Where the name pointed at the last read that found another site's fence record.
+    peer_destination: Destination,
+    /// The target of the name's CNAME at the last read.
+    alias_target: Option<String>,
     errors: ErrorDebouncer,
     write_tested_at: Option<HolderTime>,
     /// The fence record's term at the last two reads.
@@ -152,6 +156,8 @@ impl NameState {
             is_in_sync: false,
             has_succeeded: false,
             destination,
+            peer_destination: Destination::Unknown,
+            alias_target: None,
             errors: ErrorDebouncer::default(),
             write_tested_at: None,
             fence_terms: [None; 2],
@@ -170,10 +176,13 @@ impl NameState {
 
     /// Returns the check that is due at `now`, and the time at which it became due.
     pub(super) fn due_check(&self, now: HolderTime, role: Role) -> Option<(HolderTime, CheckKind)> {
+        // Only a read shows where a CNAME leads.
+        let needs_read = self.is_written
+            || matches!(self.reported_error(), Some(DnsError::ConflictingRecord { .. }));
         let kind = match (role, self.spec.writer) {
             _ if self.running_check.is_some() || now < self.due_at => return None,
             (Role::Holder(_), NameWriter::Resource { .. }) => return None,
-            (Role::Holder(term), _) if self.is_written => CheckKind::ReadAndRepair(term),
+            (Role::Holder(term), _) if needs_read => CheckKind::ReadAndRepair(term),
             (Role::Holder(term), _) => CheckKind::FirstWrite(term),
             (Role::Standby, _) => {
                 let is_recent = |at| now.since(at) < ROUTE53_WRITE_TEST_INTERVAL;
@@ -193,7 +202,7 @@ impl NameState {
         }
         if outcome.has_written {
             (self.is_written, self.start_unconfirmed_until) = (true, None);
-            self.destination = Destination::Here;
+            (self.destination, self.alias_target) = (Destination::Here, None);
         }
         if outcome.error.is_some() {
             self.write_tested_at = None;
@@ -224,6 +233,10 @@ impl NameState {
             Some(fence) if fence.site.as_str() != self.spec.site => Destination::SharedAddresses,
             _ => Destination::Here,
         };
+        if served.fence.as_ref().is_some_and(|fence| fence.site.as_str() != self.spec.site) {
+            self.peer_destination = self.destination;
+        }
+        self.alias_target = served.cname.as_ref().map(ToString::to_string);
         self.fence_terms = [self.fence_terms[1], served.fence.as_ref().map(|fence| fence.term)];
     }
 
@@ -308,7 +321,11 @@ impl TicketNames {
             // Another holder may have changed the name since this site has last read it.
             let is_outdated = role != Role::Standby && state.destination == Destination::Here;
             let destination = if is_outdated { Destination::Unknown } else { state.destination };
-            *state = NameState::new(state.spec.clone(), destination);
+            *state = NameState {
+                peer_destination: state.peer_destination,
+                alias_target: state.alias_target.take(),
+                ..NameState::new(state.spec.clone(), destination)
+            };
         }
     }
 
@@ -316,6 +333,23 @@ impl TicketNames {
         !self.is_paused
             && now < self.write_deadline
             && self.names.iter().any(|state| state.running_check == Some(check_id))
+    }
+
+    /// Returns true if another name of the ticket shows that the choice of the site makes no
+    /// difference to this one. Either this name is its alias, or the sites share its addresses.
+    fn is_independent_of_site(&self, state: &NameState) -> bool {
+        let target = state.alias_target.as_deref().map(|name| name.trim_end_matches('.'));
+        self.names.iter().any(|other| {
+            let dns = &other.spec.dns;
+            let is_target = target
+                .is_some_and(|name| name.eq_ignore_ascii_case(dns.name.trim_end_matches('.')));
+            let shares_addresses = dns.addresses == state.spec.dns.addresses
+                && other.peer_destination == Destination::SharedAddresses
+                && other.destination != Destination::Elsewhere;
+            !dns.is_same_name(&state.spec.dns)
+                && other.alias_target.is_none()
+                && (is_target || shares_addresses)
+        })
     }
 
     fn impact(&self, state: &NameState, error: &DnsError) -> Impact {
@@ -330,6 +364,9 @@ impl TicketNames {
                     .filter(|s| s.reported_error().is_none())
                     .any(is_working_twin) =>
             {
+                Impact::RedundancyLost
+            }
+            (NameWriter::Agent { .. }, _) if self.is_independent_of_site(state) => {
                 Impact::RedundancyLost
             }
             // The resource's start fails without the update, wherever the name points.

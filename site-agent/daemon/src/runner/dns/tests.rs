@@ -96,6 +96,34 @@ fn standby_is_unfit_only_if_clients_need_its_update() {
 }
 
 #[test]
+fn second_name_blocks_no_move_that_makes_no_difference_to_it() {
+    for (role, main_address, target, expected) in [
+        (Role::Standby, OTHER_ADDRESS, "w.t.", (None, Some(Cause::PathLost))),
+        (Role::Standby, OWN_ADDRESS, "rome.t.", (None, Some(Cause::PathLost))),
+        (Role::Standby, OTHER_ADDRESS, "rome.t.", (Some(Cause::StandbyUnfit), None)),
+        (HOLDER, OTHER_ADDRESS, "w.t.", (Some(Cause::PathLost), None)),
+        (HOLDER, OWN_ADDRESS, "rome.t.", (Some(Cause::PathLost), None)),
+        (HOLDER, OTHER_ADDRESS, "rome.t.", (Some(Cause::NameNotWritten), None)),
+    ] {
+        let mut fixture = Fixture::with_one_primary(Role::Standby);
+        let mut specs = vec![fixture.names.names[0].spec.clone(); 2];
+        specs[1].dns.name.insert_str(0, "old.");
+        fixture.names.set_specs(specs);
+        let error = DnsError::ConflictingRecord { name: String::new(), description: "a CNAME" };
+        let refused = || CheckOutcome { error: Some(error.clone()), ..CheckOutcome::default() };
+        let cname = Some(target.parse().unwrap());
+        let records = ServedRecords { fence: None, addresses: Vec::new(), ttl: None, cname };
+        let alias = || CheckOutcome { served: Some(records.clone()), ..refused() };
+        fixture.run(10, |n| if n == 0 { served("rome", main_address) } else { alias() });
+        if role == HOLDER {
+            fixture.names.set_role(role);
+            fixture.run(1, |n| if n == 0 { written() } else { refused() });
+        }
+        assert_eq!(fixture.causes(), expected, "{role:?}, {main_address}, {target}");
+    }
+}
+
+#[test]
 fn short_failures_and_changing_texts_change_no_fault() {
     let mut fixture = Fixture::with_one_primary(Role::Standby);
     for _ in 0..20 {

@@ -10,7 +10,7 @@ use tierce_cib::views::ticket_deps::{
     TicketLossEffect, resources_with_meta_attribute, ticket_dependencies,
 };
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::{Plan, ResourceExplanation};
+use tierce_scheduler::{Plan, ResourceExplanation, strip_instance_number};
 
 use super::down_reason::is_stranded_by_fault;
 use super::{
@@ -88,7 +88,7 @@ impl RequiredResources {
                 && matches!(op.attr("operation"), Some("start" | "stop" | "promote" | "demote"))
         };
         let pending = doc.root().descendants().filter(is_role_change).filter_map(|op| {
-            let rsc = op.parent()?.id()?.split(':').next()?;
+            let rsc = strip_instance_number(op.parent()?.id()?);
             let node =
                 std::iter::successors(Some(op), |e| e.parent()).find_map(|e| e.attr("uname"))?;
             Some((rsc.to_owned(), node.to_owned()))

@@ -34,6 +34,9 @@ pub(crate) const DUMP_PROBLEMS: &str = "select
         table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
         join information_schema.tables using (table_schema, table_name)
         where data_type = 'float' and numeric_scale is null and engine = 'InnoDB'
+    union select concat('a dump fails at history by transaction ID; version ', table_schema, '.',
+        table_name, ' by TIMESTAMP') from information_schema.columns
+        where generation_expression = 'ROW START' and data_type = 'bigint'
     union select concat('a dump fails at the invalid view ', table_schema, '.', table_name)
         from information_schema.views where table_schema not in ('mysql', 'sys')
         and (table_schema, table_name) not in

@@ -645,7 +645,8 @@ impl Driver for Patroni {
         );
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
         let _ = async { self.archive()?.save_backlog().await }.await;
-        let saved = rejoin::seed(&server, &remote, &self.directory).await?;
+        let main_file = PatroniConfig::load(self.config_file())?.server_config_file(&server.home);
+        let saved = rejoin::seed(&server, &remote, &self.directory, &main_file).await?;
         self.start_rejoined(source).await;
         Ok(saved)
     }

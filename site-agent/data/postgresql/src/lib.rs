@@ -276,8 +276,8 @@ impl Driver for Postgresql {
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
         let _ = async { self.archive()?.save_backlog().await }.await;
-        let saved =
-            rejoin::seed(&self.server, &remote::RemoteServer::new(&source.address), self).await?;
+        let remote = remote::RemoteServer::new(&source.address);
+        let saved = rejoin::seed(&self.server, &remote, self, &self.params.config_file).await?;
         self.start_after_rejoin(source).await;
         Ok(saved)
     }

@@ -6,6 +6,7 @@ mod layout;
 mod relay;
 mod rewind;
 mod seed;
+mod site_files;
 mod source;
 
 use std::fs::{self, File};

@@ -20,7 +20,7 @@ use super::layout::is_access_denied;
 use super::source::{MAX_VALUE_BYTES, SourceSession};
 use super::{
     Supervisor, copy_config_files, copy_entries, file_name, finish_as_standby, list_entries,
-    mark_finished, mark_unfinished, relay, sync_file_system,
+    mark_finished, mark_unfinished, relay, site_files, sync_file_system,
 };
 use crate::lsn::Lsn;
 use crate::remote::{Login, RemoteServer};
@@ -121,6 +121,9 @@ pub async fn rewind(
     let timeline = server.timeline().await?;
     let saved = server.beside(&format!("saved-{timeline}-{end}"));
     save_log(server, &saved, size, shared_offset..end).await?;
+    let own_entries = site_files::list(&server.home, &server.directory, &config_file);
+    site_files::save(&own_entries, &saved)?;
+    sync_file_system(&saved)?;
     let transactions = count_commits(server, &saved, timeline, shared_offset..end).await;
     let (source_timeline, flushed) = flush_source(server, remote).await?;
 
@@ -135,6 +138,17 @@ pub async fn rewind(
         .collect();
     let mut filter = SegmentFilter { size, wanted, omitted: Vec::new() };
     make_files_writable(&server.directory)?;
+    for entry in own_entries {
+        let folder = server.directory.join(entry.file_name().unwrap_or_default());
+        if folder.is_dir() && !folder.is_symlink() {
+            ensure!(
+                !is_access_denied(&folder, AccessFlags::W_OK),
+                "a rewind cannot write into {}, so it must be reseeded",
+                entry.display()
+            );
+            make_files_writable(&folder)?;
+        }
+    }
     let mut source = SourceSession::open(server, remote)?;
     mark_unfinished(server, saved.as_os_str().as_bytes()).await?;
     if lacks_checkpoint {
@@ -158,6 +172,7 @@ pub async fn rewind(
         fetch_segment(server, &mut source, &name, size, range).await?;
     }
     copy_config_files(&saved, &server.directory).await?;
+    site_files::restore(&saved, &server.directory)?;
     finish_as_standby(server).await?;
     Ok(SavedData { path: Some(saved), transactions })
 }
@@ -220,8 +235,7 @@ async fn save_log(
         let folder = folder.display();
         return Err(error.context(format!("there is no room to save its own writes in {folder}")));
     }
-    copy_config_files(&server.directory, folder).await?;
-    sync_file_system(folder)
+    copy_config_files(&server.directory, folder).await
 }
 
 async fn count_commits(

@@ -19,7 +19,7 @@ use super::layout::{
 };
 use super::{
     Supervisor, copy_config_files, file_name, finish_as_standby, is_config_file, is_unfinished,
-    list_entries, mark_finished, mark_unfinished, sync_file_system, unfinished_marker,
+    list_entries, mark_finished, mark_unfinished, site_files, sync_file_system, unfinished_marker,
 };
 use crate::remote::{Login, RemoteServer};
 use crate::server::{LocalServer, available_bytes};
@@ -68,7 +68,8 @@ impl Drop for StagedVolume {
     }
 }
 
-/// Replaces the copy by that of `remote`, and leaves a stopped standby.
+/// Replaces the copy by that of `remote`, and leaves a stopped standby. The files that
+/// `config_file` names stay.
 ///
 /// # Errors
 ///
@@ -78,6 +79,7 @@ pub async fn seed(
     server: &LocalServer,
     remote: &RemoteServer,
     supervisor: &impl Supervisor,
+    config_file: &Path,
 ) -> Result<SavedData> {
     let staged = download(server, remote).await?;
     let new_data = &staged[0].path;
@@ -88,10 +90,18 @@ pub async fn seed(
     let rewind_folder = fs::read_to_string(unfinished_marker(&server.home)).map(PathBuf::from);
     let own_config = rewind_folder.ok().filter(|folder| folder.is_dir());
     copy_config_files(own_config.as_ref().unwrap_or(&server.directory), new_data).await?;
+    // These never leave their place, so an interruption cannot lose them.
+    let own_entries = site_files::list(&server.home, &server.directory, config_file);
+    for entry in &own_entries {
+        FileChange::Remove(new_data.join(entry.strip_prefix(&server.directory)?)).apply()?;
+    }
     sync_file_system(new_data)?;
-    let path = save_and_clear(server).await?;
+    let path = save_and_clear(server, &own_entries).await?;
     install(server, &staged).await?;
     drop(staged);
+    if let Some(folder) = own_config {
+        site_files::restore(&folder, &server.directory)?;
+    }
     finish_as_standby(server).await?;
     Ok(SavedData { path, transactions: None })
 }
@@ -174,7 +184,7 @@ fn total_bytes(entries: &[PathBuf]) -> u64 {
 }
 
 /// Marks the copy as unfinished. Returns the saved data directory, unless it was empty.
-async fn save_and_clear(server: &LocalServer) -> Result<Option<PathBuf>> {
+async fn save_and_clear(server: &LocalServer, kept: &[PathBuf]) -> Result<Option<PathBuf>> {
     let (volumes, version) = (list_volumes(&server.directory)?, server.version().unwrap_or(0));
     let was_unfinished = is_unfinished(&server.home);
     // A server that started from here on would also write into the saved files.
@@ -197,7 +207,11 @@ async fn save_and_clear(server: &LocalServer) -> Result<Option<PathBuf>> {
     for volume in volumes.iter().rev() {
         for entry in volume.content(version)? {
             let is_marker = matches!(file_name(&entry), "PG_VERSION" | "standby.signal");
-            if !(is_config_file(&entry) || is_wal_link(&entry) || is_marker) {
+            if !(is_config_file(&entry)
+                || is_wal_link(&entry)
+                || is_marker
+                || kept.contains(&entry))
+            {
                 FileChange::Remove(entry).apply()?;
             }
         }

@@ -3,6 +3,7 @@
 //! The environment is built from scratch. So an agent behaves the same whether an init system, a
 //! shell or a test started our process. The names are those of the OCF resource agent API.
 
+use std::io::PipeReader;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -19,6 +20,7 @@ use tierce_sys::clock::boottime;
 use crate::containment::is_self_protected;
 use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
+use crate::output_drain::attach_output_drain;
 use crate::settings::Settings;
 use crate::spec::{Action, ActionContext, AgentClass, ResourceSpec};
 use crate::tag::TicketProcessTag;
@@ -36,6 +38,7 @@ pub(crate) fn build_action_command(
     action: Action,
     context: &ActionContext,
     cgroup: Option<CgroupProcsFile>,
+    drain_trigger: Option<PipeReader>,
 ) -> Result<(Command, ExitCodeMapper), Box<Outcome>> {
     let (mut command, map_exit_code) = match &spec.agent.class {
         AgentClass::Ocf { provider } => {
@@ -46,6 +49,9 @@ pub(crate) fn build_action_command(
         }
     };
     command.envs(&context.env);
+    if let Some(trigger) = drain_trigger {
+        attach_output_drain(&mut command, trigger);
+    }
     let tag = context.env.get("TIERCE_TICKET").map(|ticket| settings.process_tag(ticket));
     let tag = tag.filter(|_| cgroup.is_none() || spec.declared_contained != Some(true));
     isolate_action_process(&mut command, settings, cgroup, tag)

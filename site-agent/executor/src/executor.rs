@@ -22,10 +22,10 @@ use tierce_sys::process::{CaptureLimit, ProcessGroup, ProgramRunner};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 
 use crate::action_recorder::{ActionRecorder, StartedResource};
-use crate::containment::Containment;
+use crate::containment::{Containment, is_self_protected};
 use crate::limits::{
-    MAX_ACTION_OUTPUT_BYTES, MAX_METADATA_BYTES, MAX_UNIT_ACTION_TIMEOUT, SIGKILL_TIMEOUT,
-    UNIT_POLL_INTERVAL, UNIT_TIMEOUT_MARGIN,
+    MAX_ACTION_OUTPUT_BYTES, MAX_METADATA_BYTES, MAX_UNIT_ACTION_TIMEOUT,
+    MISSING_SCRIPT_RETRY_INTERVAL, SIGKILL_TIMEOUT, UNIT_POLL_INTERVAL, UNIT_TIMEOUT_MARGIN,
 };
 use crate::membership::RegistryMembership;
 use crate::metadata::AgentMetadata;
@@ -491,15 +491,46 @@ impl Executor {
     }
 }
 
+/// A package upgrade can remove a script for a while, and a failed stop gets a node fenced. So the
+/// monitors and stops of a started resource may wait for it, but leave it a quarter of `timeout`.
 async fn run_script(
     settings: &Settings,
     spec: &ResourceSpec,
     action: Action,
     context: &ActionContext,
     timeout: Duration,
-    interrupted: Pin<&mut impl Future<Output = ()>>,
+    mut interrupted: Pin<&mut impl Future<Output = ()>>,
 ) -> Outcome {
-    run_script_in_cgroup(None, settings, spec, action, context, timeout, interrupted).await
+    let may_wait = settings.waits_for_missing_scripts
+        && matches!(action, Action::Monitor | Action::Stop)
+        && !context.is_probe
+        && !context.is_run_by_operator;
+    let (started_at, mut remaining) = (Instant::now(), timeout);
+    loop {
+        let cancel = interrupted.as_mut();
+        let outcome =
+            run_script_in_cgroup(None, settings, spec, action, context, remaining, cancel).await;
+        let is_first_attempt = remaining == timeout;
+        remaining = timeout.saturating_sub(started_at.elapsed() + MISSING_SCRIPT_RETRY_INTERVAL);
+        let should_retry = may_wait
+            && outcome.status == Status::NotInstalled
+            && outcome.exit_code.is_none()
+            && remaining > timeout / 4
+            && ActionRecorder::load(settings, &spec.id).was_active;
+        if !should_retry {
+            return Outcome { duration: started_at.elapsed(), ..outcome };
+        }
+        if is_first_attempt {
+            tracing::warn!(
+                resource = %spec.id,
+                reason = %outcome.reason,
+                "waiting for a missing script; install it again"
+            );
+        }
+        if tokio::time::timeout(MISSING_SCRIPT_RETRY_INTERVAL, interrupted.as_mut()).await.is_ok() {
+            return Outcome::cancelled();
+        }
+    }
 }
 
 async fn run_script_in_cgroup(
@@ -511,8 +542,15 @@ async fn run_script_in_cgroup(
     timeout: Duration,
     interrupted: Pin<&mut impl Future<Output = ()>>,
 ) -> Outcome {
+    let needs_drain = action.may_leave_daemon() && !is_self_protected(&spec.agent);
+    // The write end stays open until the output has been captured.
+    let (drain_trigger, _trigger_writer) = match needs_drain.then(std::io::pipe).transpose() {
+        Ok(pipe) => pipe.unzip(),
+        Err(e) => return Outcome::with_reason(Status::Error, format!("cannot create a pipe: {e}")),
+    };
     let (mut command, map_exit_code) =
-        match command::build_action_command(settings, spec, action, context, cgroup) {
+        match command::build_action_command(settings, spec, action, context, cgroup, drain_trigger)
+        {
             Ok(built) => built,
             Err(outcome) => return *outcome,
         };

@@ -44,6 +44,7 @@ mod membership;
 mod metadata;
 mod orphan;
 mod outcome;
+mod output_drain;
 mod pending_stop;
 mod process;
 pub mod record;

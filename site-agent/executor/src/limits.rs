@@ -8,6 +8,8 @@ pub const DEFAULT_ACTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Stops do not count towards the limit.
 pub const DEFAULT_MAX_PARALLEL_ACTIONS: usize = 8;
 pub const MAX_PARALLEL_ACTIONS: usize = 256;
+/// The time between two attempts to run the missing script of a started resource.
+pub(crate) const MISSING_SCRIPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between SIGTERM and SIGKILL.
 pub const SIGTERM_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// A process that outlives SIGKILL by this long is reported as unkillable.

@@ -142,7 +142,7 @@ pub struct Outcome {
     /// Truncated like `stdout`.
     pub stderr: String,
     /// A child of the agent still held the output pipes when the agent exited. Its further output
-    /// is not read.
+    /// is discarded.
     pub output_left_open: bool,
     /// Explains a status that the executor has determined. Empty if the status is the agent's own.
     pub reason: String,

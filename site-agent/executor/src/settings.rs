@@ -43,6 +43,9 @@ pub struct Settings {
     pub runtime_unit_dir: Option<PathBuf>,
     /// Pacemaker starts the resources. The executor only confines their units, and stops them.
     pub is_pacemaker_managed: bool,
+    /// For a caller that cannot retry a failed stop. An emergency stop must not set it, because the
+    /// wait would delay the stops of other resources.
+    pub waits_for_missing_scripts: bool,
 }
 
 impl Settings {
@@ -62,6 +65,7 @@ impl Settings {
             systemd_bus: SystemdBus::System,
             runtime_unit_dir: Some("/run/systemd/system".into()),
             is_pacemaker_managed: false,
+            waits_for_missing_scripts: false,
         }
     }
 

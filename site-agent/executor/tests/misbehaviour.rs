@@ -132,6 +132,44 @@ async fn daemon_holding_stdout_survives_and_does_not_delay_start() {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
 }
 
+#[test]
+fn daemon_can_print_after_its_executor_has_gone() {
+    let node = test_node();
+    let spec = node.install_agent(
+        "Talker",
+        "(set -e; while [ -e $dir/quiet ]; do sleep 0.02; done\n\
+         head -c 2000000 /dev/zero; head -c 2000000 /dev/zero >&2; touch $dir/survived) &",
+    );
+    let (quiet, survived) = (node.temp_path("quiet"), node.temp_path("survived"));
+    fs::write(&quiet, "").unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let context = ActionContext::default();
+    assert!(runtime.block_on(node.executor.run(&spec, Action::Start, &context)).is_ok());
+    drop((runtime, node.executor));
+    fs::remove_file(quiet).unwrap();
+    Wait::new("the daemon has printed", WAIT_TIMEOUT).until(|| survived.exists());
+}
+
+#[tokio::test]
+async fn monitor_and_stop_wait_for_missing_script_of_started_resource() {
+    let node = test_node_with(|s| s.waits_for_missing_scripts = true);
+    let spec = node.install_agent("Upgraded", "exit 0");
+    let (path, hidden) = (node.temp_path("ocf/resource.d/test/Upgraded"), node.temp_path("hidden"));
+    let context = ActionContext::default();
+    let brief = context_with_timeout(Duration::from_millis(200));
+    assert!(node.executor.run(&spec, Action::Start, &context).await.is_ok());
+    for action in [Action::Monitor, Action::Stop] {
+        fs::rename(&path, &hidden).unwrap();
+        assert!(!node.executor.run(&spec, action, &brief).await.is_ok());
+        let restore = async {
+            tokio::time::sleep(Duration::from_millis(150)).await;
+            fs::rename(&hidden, &path).unwrap();
+        };
+        let (outcome, ()) = tokio::join!(node.executor.run(&spec, action, &context), restore);
+        assert!(outcome.is_ok(), "{action}: {outcome}");
+    }
+}
+
 #[tokio::test]
 async fn background_child_survives_start_but_not_monitor() {
     let node = test_node();

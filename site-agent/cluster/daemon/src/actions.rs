@@ -47,7 +47,10 @@ impl ActionExecutor {
         let dir = node_settings.state_dir.join("commands");
         let result = crate::commands::create_command_symlinks(&dir);
         result.map_err(|source| NodeRuntimeError::CommandLinkCreation { dir, source })?;
-        Self::resume_after_restart(node_settings, Duration::MAX)
+        Self::from_executor_factory(node_settings, |mut settings| {
+            settings.waits_for_missing_scripts = true;
+            Executor::resume_after_restart(settings, Duration::MAX)
+        })
     }
 
     /// Creates an executor that takes over from an earlier node process. Actions that the earlier

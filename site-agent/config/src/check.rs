@@ -616,6 +616,19 @@ mod tests {
     }
 
     #[test]
+    fn two_resources_for_one_unit_are_an_error() {
+        let text =
+            format!("{VALID_TOML}\n{}", &VALID_TOML[VALID_TOML.find("[[ticket]]").unwrap()..]);
+        let mut config: Config = toml::from_str(&text).unwrap();
+        config.tickets[0].resources[0].agent = "systemd:web.service".into();
+        for (agent, is_refused) in [("lsb:web", true), ("systemd:web@1", false)] {
+            config.tickets[1].resources[0].agent = agent.into();
+            let errors = messages_at_level(&config, DiagnosticLevel::Error);
+            assert_eq!(errors.iter().any(|e| e.contains("already manages")), is_refused);
+        }
+    }
+
+    #[test]
     fn risky_settings_yield_warnings_but_no_errors() {
         let zurich = "[[member]]\nname = \"zurich\"\nrole = \"arbitrator\"\n\
             addresses = [\"zurich.example:7801\"]\n";

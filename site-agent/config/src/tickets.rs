@@ -66,6 +66,7 @@ impl ConfigChecker {
         }
         self.check_stop_budget_under_pacemaker(config);
         self.check_evacuation_order(config);
+        self.check_units_are_unique(config);
         let mut names = BTreeSet::new();
         let mut resources = BTreeSet::new();
         for ticket in &config.tickets {
@@ -98,6 +99,26 @@ impl ConfigChecker {
                 data.validate(config, ticket, |key, message, hint| {
                     self.report_error(&format!("{location}, data, {key}"), message, hint);
                 });
+            }
+        }
+    }
+
+    /// A unit under two tickets would run at two sites, and one's stop would end the other.
+    fn check_units_are_unique(&mut self, config: &Config) {
+        let mut listed = BTreeSet::new();
+        for ticket in &config.tickets {
+            for resource in &ticket.resources {
+                let name = match resource.agent.split_once(':') {
+                    Some(("systemd", name)) => name,
+                    Some(("lsb" | "service", name)) => name.strip_suffix(".sh").unwrap_or(name),
+                    _ => continue,
+                };
+                let unit = name.strip_suffix(".service").unwrap_or(name);
+                if !listed.insert(unit) {
+                    let location = format!("[[ticket]] {}, resource {}", ticket.name, resource.id);
+                    let message = format!("another resource already manages the service {unit}");
+                    self.report_error(&location, message, "keep one resource for it");
+                }
             }
         }
     }

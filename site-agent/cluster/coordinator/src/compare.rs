@@ -21,11 +21,13 @@ use crate::node_list::{
 
 mod consequence;
 mod disruptions;
+mod duplicate_units;
 mod fence_coverage;
 
 use consequence::SiteSafeguard;
 pub use consequence::{Consequence, StopCause};
 use disruptions::find_newly_planned_disruptions;
+use duplicate_units::find_newly_duplicated_units;
 use fence_coverage::find_nodes_losing_fence_device;
 
 /// Returns a copy of `live` with the configuration section of `new`. Its node entries are corrected
@@ -125,6 +127,7 @@ pub(crate) fn find_newly_unsupported(
             _ => Consequence::NoEffect { message },
         }
     })
+    .chain(find_newly_duplicated_units(live, new))
 }
 
 fn find_changed_cluster_name(live: &Document, after: &Document) -> Option<Consequence> {

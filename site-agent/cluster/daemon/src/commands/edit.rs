@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::path::Path;
 
-use tierce_cib::views::ticket_deps::TICKET_EXEMPTION_META_ATTRIBUTE;
+use tierce_cib::views::ticket_deps::{TICKET_EXEMPTION_META_ATTRIBUTE, ticket_dependencies};
 use tierce_cib::xml::{Document, Element, NodeId};
-use tierce_remedy::{Diagnosis, Verb, remedy};
+use tierce_remedy::{Diagnosis, Tierce, Verb, remedy};
 use tierce_scheduler::history::LEFT_RUNNING_ATTR;
 
 use super::nvpairs::{NvPairSets, get_or_create_config_section, sanitize_xml_id};
@@ -32,7 +32,7 @@ pub enum CibEdit<'a> {
     /// preference, and the bans that `crm_resource --ban` has made.
     PreferNode(&'a str, Option<&'a str>),
     /// Makes the resource (first field) depend on the ticket (second field). `None` declares that
-    /// the resource needs no ticket.
+    /// the resource needs no ticket. A second ticket is refused.
     SetTicketDependency(&'a str, Option<&'a str>),
     /// Removes a node that is down, with its constraints and its own fence devices.
     RemoveNode(&'a str),
@@ -145,6 +145,7 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
             };
             let rsc = rsc.id().unwrap_or(id).to_owned();
             let id = sanitize_xml_id(&format!("{rsc}-needs-{ticket}"));
+            refuse_second_ticket(doc, &rsc, ticket, &id, extra_attrs)?;
             if configuration_elements(doc).all(|e| e.id() != Some(&id)) {
                 add_constraint(doc, "rsc_ticket", &id, &rsc, extra_attrs);
             }
@@ -158,6 +159,53 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
         CibEdit::RemoveNode(name) => remove_node(doc, name)?,
     }
     Ok(())
+}
+
+/// Returns the ticket of a member of the top-level resource `rsc` that does not need `ticket` yet.
+fn find_other_ticket<'a>(doc: &'a Document, rsc: &str, ticket: &str) -> Option<&'a str> {
+    ticket_dependencies(doc)
+        .into_values()
+        .filter(|d| d.top_level_id == rsc && !d.loss_effect_by_ticket.contains_key(ticket))
+        .find_map(|d| d.loss_effect_by_ticket.into_keys().next())
+}
+
+/// A resource with two tickets runs nowhere once they are at different sites. Replacing the ticket
+/// is no safe default either, because the other sites still use the old one.
+fn refuse_second_ticket(
+    doc: &Document,
+    rsc: &str,
+    ticket: &str,
+    constraint_id: &str,
+    extra_attrs: &[(&str, &str)],
+) -> Result<(), CommandError> {
+    let Some(old) = find_other_ticket(doc, rsc, ticket) else { return Ok(()) };
+    let attrs: Vec<_> =
+        extra_attrs.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
+    let insert = format!(
+        "s|</constraints>|<rsc_ticket id=\"{constraint_id}\" rsc=\"{rsc}\" {}/>&|",
+        attrs.join(" ")
+    );
+    let mut detached = doc.clone();
+    remove_matching_config_elements(&mut detached, |e| {
+        e.name() == "rsc_ticket" && e.attr("rsc") == Some(rsc)
+    });
+    let show = Tierce::CibShow;
+    let replace = match find_other_ticket(&detached, rsc, ticket) {
+        Some(inherited) => format!(
+            "{show} >cib.xml, edit the constraints through which {rsc} inherits {inherited}, then"
+        ),
+        None => format!("{show} | sed '/<rsc_ticket .*rsc=\"{rsc}\"/d; {insert}' >cib.xml &&"),
+    };
+    let reason = format!(
+        "{rsc} already depends on ticket {old}; with {ticket} too, it would run nowhere while \
+         they are at different sites"
+    );
+    Err(CommandError::Forbidden(Diagnosis::new(reason).with_remedy(remedy!(
+        "to replace {old}, keep both tickets at one site until each site has this change: \
+         {replace} {}; to need both: {show} | sed '{insert}' >cib.xml && {}",
+        Tierce::ClusterPushForce(&"cib.xml"),
+        Tierce::ClusterPush(&"cib.xml")
+    ))))
 }
 
 /// Adds the constraint that Pacemaker's `crm_resource --ban` adds. Returns false if it exists.
@@ -330,6 +378,17 @@ mod tests {
                 .unwrap(),
             xml_attribute_values_after_edits(&[]).unwrap()
         );
+    }
+
+    #[test]
+    fn second_ticket_is_refused_with_commands_for_both_intentions() {
+        let [old, new] = ["b", "d"].map(|name| CibEdit::SetTicketDependency("web", Some(name)));
+        let unrelated = CibEdit::SetTicketDependency("db", Some("d"));
+        xml_attribute_values_after_edits(&[old, old, unrelated]).unwrap();
+        let error = format!("{:?}", xml_attribute_values_after_edits(&[old, new]).unwrap_err());
+        for part in ["on ticket b", "/d; ", "g-needs-d", "push --force cib.xml", "push cib.xml"] {
+            assert!(error.contains(part), "{error}");
+        }
     }
 
     #[test]

@@ -184,15 +184,24 @@ impl Gate {
     /// Fails if `MAX_GUARDED_ADDRESSES` addresses are guarded already, if a table is missing and
     /// cannot be repaired, or if the kernel rejects the change.
     pub fn guard_address(&mut self, address: IpAddr) -> Result<(), GateError> {
-        if !self.is_open_by_address.contains_key(&address) {
+        let is_known = self.is_open_by_address.contains_key(&address);
+        if !is_known {
             if self.is_open_by_address.len() >= MAX_GUARDED_ADDRESSES {
                 return Err(GateError::TooManyAddresses(address));
             }
             self.retry_after_repair(|gate| gate.add_to_guarded_set(address))?;
             self.is_open_by_address.insert(address, false);
         }
-        self.update_intents(&[address], |_| {});
+        if self.update_intents(&[address], |_| {}) && is_known {
+            // An operator may have deleted the adopted element while it had no intent.
+            self.retry_after_repair(|gate| gate.add_to_guarded_set(address))?;
+        }
         Ok(())
+    }
+
+    /// Returns false if the kernel cannot filter ARP, so that a shut IPv4 address still answers it.
+    pub fn gates_arp(&self) -> bool {
+        self.gates_arp
     }
 
     fn add_to_guarded_set(&mut self, address: IpAddr) -> Result<(), GateError> {

@@ -10,6 +10,7 @@ use tierce_sys::fs::AtomicWrite;
 use crate::clock::Deadline;
 use crate::gate::ShutPolicy;
 
+const DIRECTORY_NAME: &str = "tierce-gate";
 const REPAIR_MARKER_SUFFIX: &str = ".repaired";
 /// The `open_until` of an address that was shut on purpose. Any other past deadline may lag behind
 /// the kernel's, so only this one lets a repair shut the address.
@@ -34,7 +35,7 @@ impl IntentStore {
     /// Uses the directory `tierce-gate` below `runtime_dir`, which is created on the first write.
     pub fn new(runtime_dir: &Path) -> Self {
         let boot_id = tierce_sys::boot_id().unwrap_or_default();
-        Self { directory: runtime_dir.join("tierce-gate"), boot_id }
+        Self { directory: runtime_dir.join(DIRECTORY_NAME), boot_id }
     }
 
     /// Excludes `address` from future repairs. The kernel's rules are not changed.
@@ -44,6 +45,17 @@ impl IntentStore {
 
     pub(crate) fn read_all(&self) -> BTreeMap<IpAddr, AddressIntent> {
         self.list_addresses("").filter_map(|address| Some((address, self.read(address)?))).collect()
+    }
+
+    /// Returns true if this store, another agent's or that of Pacemaker's resources has an intent
+    /// for `address`. A store in any other place is not found.
+    pub(crate) fn is_claimed_on_machine(&self, address: IpAddr) -> bool {
+        self.file_path(address, "").exists() || {
+            let agents = fs::read_dir("/run/tierce").into_iter().flatten().flatten();
+            let mut others =
+                agents.map(|e| e.path()).chain([PathBuf::from("/run/resource-agents")]);
+            others.any(|dir| dir.join(DIRECTORY_NAME).join(address.to_string()).exists())
+        }
     }
 
     /// Returns whether the intent has changed.

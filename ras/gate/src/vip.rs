@@ -173,19 +173,45 @@ impl VipManager {
     ///
     /// Fails if the interface does not exist or the netlink request fails.
     pub fn find_link(&mut self, name: &str) -> Result<Link, VipError> {
-        let missing = || VipError::NoInterface(name.to_owned());
         if name.is_empty() || name.len() > 15 || name.contains('\0') {
-            return Err(missing());
+            return Err(VipError::NoInterface(name.to_owned()));
         }
+        self.query_link(0, Some(name))?.ok_or_else(|| VipError::NoInterface(name.to_owned()))
+    }
+
+    /// Returns the Ethernet interfaces that are up, and that have `address` in `assigned`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a netlink request fails.
+    pub fn find_ethernet_links(
+        &mut self,
+        assigned: &[AssignedAddress],
+        address: IpAddr,
+    ) -> Result<Vec<Link>, VipError> {
+        let mut links = Vec::new();
+        for copy in assigned.iter().filter(|copy| copy.ip == address && !copy.has_failed_dad) {
+            let link = self.query_link(copy.link_index, None)?;
+            links.extend(link.filter(|link| link.is_up && link.mac.is_some()));
+        }
+        Ok(links)
+    }
+
+    /// The kernel uses `name` only if `index` is 0.
+    fn query_link(&mut self, index: u32, name: Option<&str>) -> Result<Option<Link>, VipError> {
+        let mut request = [0; 16];
+        request[4..8].copy_from_slice(&index.to_ne_bytes());
         let seq = self.route_socket.next_seq();
         self.route_socket.request_buffer.clear();
         self.route_socket.request_buffer.start_message(
             RTM_GETLINK,
             NLM_F_REQUEST | NLM_F_ACK,
             seq,
-            &[0; 16],
+            &request,
         );
-        self.route_socket.request_buffer.put_str(3, name); // IFLA_IFNAME
+        if let Some(name) = name {
+            self.route_socket.request_buffer.put_str(3, name); // IFLA_IFNAME
+        }
         let mut link = None;
         let result = self.route_socket.dump(seq, |message| {
             let Some(header) = message.body.first_chunk::<16>() else { return };
@@ -208,8 +234,8 @@ impl VipManager {
             });
         });
         match result {
-            Ok(()) => link.ok_or_else(missing),
-            Err(Errno::ENODEV) => Err(missing()),
+            Ok(()) => Ok(link),
+            Err(Errno::ENODEV) => Ok(None),
             Err(errno) => Err(errno_mapper("look up the interface")(errno)),
         }
     }

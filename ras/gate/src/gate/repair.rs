@@ -21,7 +21,7 @@ use crate::clock::Deadline;
 use crate::intent::{AddressIntent, IntentStore, SHUT};
 use crate::limits::{MAX_ELEMENTS_PER_MESSAGE, MAX_REPAIR_ATTEMPTS, MIN_LEASE};
 use crate::ruleset::{
-    TableFamily, build_generation_request, guarded_set_name, open_set_name,
+    TABLE_NAME, TableFamily, build_generation_request, guarded_set_name, open_set_name,
     parse_ruleset_generation, policy_set_name,
 };
 
@@ -70,6 +70,47 @@ impl GateRepairer {
             self.last_repair_inputs = current;
         }
         Ok(())
+    }
+
+    /// Returns each shut address without a known owner, and the `nft` commands that would free it.
+    ///
+    /// A restored ruleset brings back the gates of retired addresses. A repair leaves them, because
+    /// they look the same as those of an owner whose intents are lost or kept elsewhere.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no gate is installed, or if a netlink request fails.
+    pub fn find_unclaimed_gates(&mut self) -> Result<BTreeMap<IpAddr, Vec<String>>, GateError> {
+        let gate = match &mut self.gate {
+            Some(gate) => gate,
+            none => none.insert(Gate::connect_netlink(Some(self.intent_store.clone()))?),
+        };
+        let mut unclaimed = BTreeMap::<IpAddr, Vec<String>>::new();
+        for guarded in gate.list_guarded_addresses()? {
+            if guarded.time_until_shut.is_none()
+                && !self.intent_store.is_claimed_on_machine(guarded.address)
+            {
+                unclaimed.insert(guarded.address, Vec::new());
+            }
+        }
+        if unclaimed.is_empty() {
+            return Ok(unclaimed);
+        }
+        let mut sets = vec![(TableFamily::Arp, "arp", guarded_set_name(false))];
+        for v6 in [false, true] {
+            let policies = ShutPolicy::ALL.into_iter().filter_map(|p| policy_set_name(p, v6));
+            let names = policies.chain([guarded_set_name(v6)]);
+            sets.extend(names.map(|set| (TableFamily::Inet, "inet", set)));
+        }
+        for (table, family, set) in sets {
+            // A kernel without ARP filtering lacks that table.
+            for (ip, _) in gate.list_elements(table, set).unwrap_or_default() {
+                if let Some(commands) = unclaimed.get_mut(&ip) {
+                    commands.push(format!("delete element {family} {TABLE_NAME} {set} {{ {ip} }}"));
+                }
+            }
+        }
+        Ok(unclaimed)
     }
 }
 
@@ -291,6 +332,24 @@ mod tests {
         run_nft("flush ruleset");
         gate.renew(OPEN_ADDRESS, Deadline::after(Duration::from_mins(1))).unwrap();
         assert_eq!(ruleset(), intact, "a renewal restores the other addresses too");
+    }
+
+    #[test]
+    fn unclaimed_gate_stays_shut_until_the_reported_commands_run() {
+        let Some((_directory, intents, mut gate)) = gate_with_open_address() else { return };
+        let retired = IpAddr::from([192, 0, 2, 213]);
+        gate.shut(OPEN_ADDRESS).unwrap();
+        gate.guard_address(retired).unwrap();
+        gate.set_shut_policy(retired, ShutPolicy::Reject).unwrap();
+        intents.remove(retired);
+        let mut repairer = GateRepairer::new(intents);
+        repairer.repair().unwrap();
+        let unclaimed = repairer.find_unclaimed_gates().unwrap();
+        assert_eq!(unclaimed.len(), 1);
+        run_nft(&unclaimed[&retired].join("; "));
+        assert!(!run_nft("list ruleset").contains("192.0.2.213"));
+        gate.guard_address(retired).unwrap();
+        assert_eq!(gate.list_guarded_addresses().unwrap().len(), 2);
     }
 
     /// Only a transaction that succeeds advances the generation.

@@ -15,7 +15,8 @@ use tierce_ticket::time::HolderTime;
 pub(super) struct AddressRefresh {
     pub(super) ip: IpAddr,
     pub(super) prefix_len: u8,
-    pub(super) interface: String,
+    /// `None` if the system sets the address, which is then only announced.
+    pub(super) interface: Option<String>,
     pub(super) deadline: HolderTime,
     /// The address stays after `deadline`, but is not restored any more.
     pub(super) outlives_lease: bool,
@@ -95,7 +96,7 @@ mod tests {
         AddressRefresh {
             ip: [10, 0, 0, host].into(),
             prefix_len: 32,
-            interface: "eth0".to_owned(),
+            interface: Some("eth0".to_owned()),
             deadline: HolderTime::from_nanos(deadline_ns),
             outlives_lease: false,
         }

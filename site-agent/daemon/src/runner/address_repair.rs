@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tierce_api::finding::Finding;
 use tierce_gate::vip::{AssignedAddress, VipError, VipManager, permanent_addresses};
+use tierce_gate::{GateRepairer, IntentStore};
 use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 use tierce_remedy::remedy;
 use tierce_ticket::time::HolderTime;
@@ -25,6 +26,9 @@ const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
 /// A neighbour that misses an announcement, or a change of our MAC address, keeps its stale entry
 /// for up to hours. So renewals repeat the announcement.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+const UNCLAIMED_GATE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Leaves room for the other findings of the site.
+const MAX_REPORTED_GATES: usize = 2;
 
 #[derive(Clone, Default)]
 struct HeldAddress {
@@ -40,13 +44,22 @@ struct AddressRecords {
     /// The addresses that Tierce sets, and that no gate would silence at a standby.
     ungated: BTreeSet<IpAddr>,
     restored: Vec<IpAddr>,
+    /// Their gates are in use even if their intents cannot be written.
+    gated: BTreeSet<IpAddr>,
+    gate_reader: Option<GateRepairer>,
+    next_gate_scan: HolderTime,
 }
 
 /// The runner and the refresher's thread record in it what they have set.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct AddressRepairTarget(Arc<Mutex<AddressRecords>>);
 
 impl AddressRepairTarget {
+    pub(super) fn new(intents: IntentStore) -> Self {
+        let gate_reader = Some(GateRepairer::new(intents));
+        Self(Arc::new(Mutex::new(AddressRecords { gate_reader, ..AddressRecords::default() })))
+    }
+
     fn records(&self) -> MutexGuard<'_, AddressRecords> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -63,6 +76,35 @@ impl AddressRepairTarget {
 
     pub(super) fn set_ungated_addresses(&self, ungated: BTreeSet<IpAddr>) {
         self.records().ungated = ungated;
+    }
+
+    pub(super) fn set_gated_addresses(&self, gated: BTreeSet<IpAddr>) {
+        self.records().gated = gated;
+    }
+
+    /// Waits for the kernel, so it must not hold the lock meanwhile.
+    fn report_unclaimed_gates(&self) -> Vec<Finding> {
+        let reader = self.records().gate_reader.take();
+        let Some(mut reader) = reader else { return Vec::new() };
+        let mut unclaimed = reader.find_unclaimed_gates().unwrap_or_default();
+        let mut records = self.records();
+        records.gate_reader = Some(reader);
+        unclaimed.retain(|ip, _| !records.gated.contains(ip));
+        if unclaimed.is_empty() {
+            records.next_gate_scan = clock::now() + UNCLAIMED_GATE_SCAN_INTERVAL;
+        }
+        drop(records);
+        let findings = unclaimed.into_iter().take(MAX_REPORTED_GATES).map(|(ip, commands)| {
+            let commands = commands.join("; ");
+            Finding::site_fault(
+                format!("a gate with no known owner blocks {ip}, probably from a saved ruleset"),
+                remedy!(
+                    "only if no ticket or resource uses {ip} any more, delete it from the saved \
+                     ruleset, then: nft '{commands}'"
+                ),
+            )
+        });
+        findings.collect()
     }
 }
 
@@ -95,6 +137,12 @@ impl RepairTarget for AddressRepairTarget {
                 )
             }));
         }
+        let next_gate_scan = self.records().next_gate_scan;
+        if clock::now() >= next_gate_scan {
+            let target = self.clone();
+            let scan = tokio::task::spawn_blocking(move || target.report_unclaimed_gates());
+            report.unrepaired_faults.extend(scan.await.unwrap_or_default());
+        }
         report
     }
 }
@@ -122,16 +170,43 @@ impl AddressWriter {
     }
 
     pub(super) fn apply(&mut self, refresh: &AddressRefresh) {
-        if let Err(error) = self.refresh_or_restore(refresh) {
+        let Some(interface) = &refresh.interface else {
+            let _ = self.announce_system_address(refresh); // a later renewal repeats it
+            return;
+        };
+        if let Err(error) = self.refresh_or_restore(refresh, interface) {
             let mut records = self.target.records();
             let held = records.held.entry(refresh.ip).or_default();
             (held.checked_at, held.error) = (clock::now(), Some(error.to_string()));
         }
     }
 
-    fn refresh_or_restore(&mut self, refresh: &AddressRefresh) -> Result<(), VipError> {
+    fn announce_system_address(&mut self, refresh: &AddressRefresh) -> Result<(), VipError> {
+        let (ip, now) = (refresh.ip, clock::now());
+        let announce_at = self.next_announcements.entry(ip).or_insert(now + ANNOUNCE_INTERVAL);
+        if now < *announce_at {
+            return Ok(());
+        }
+        let due_at = std::mem::replace(announce_at, now + ANNOUNCE_INTERVAL);
+        if self.listed_at < due_at {
+            self.assigned = self.vip.list_addresses()?;
+            self.listed_at = now;
+        }
+        for link in self.vip.find_ethernet_links(&self.assigned, ip)? {
+            if clock::now() < refresh.deadline {
+                let _ = self.vip.announce_to_neighbours(link, ip);
+            }
+        }
+        Ok(())
+    }
+
+    fn refresh_or_restore(
+        &mut self,
+        refresh: &AddressRefresh,
+        interface: &str,
+    ) -> Result<(), VipError> {
         let AddressRefresh { ip, prefix_len, .. } = *refresh;
-        let link = self.vip.find_link(&refresh.interface)?;
+        let link = self.vip.find_link(interface)?;
         let previous = self.target.records().held.get(&ip).cloned();
         if previous.as_ref().is_none_or(|held| self.listed_at <= held.checked_at) {
             self.listed_at = clock::now();
@@ -148,9 +223,17 @@ impl AddressWriter {
             let mut secondaries = self.assigned.iter().filter(|other| copy.is_primary_for(other));
             secondaries.any(|other| !self.target.records().held.contains_key(&other.ip))
         };
+        let needs_placeholder = ip.is_ipv4() && copies.clone().all(|a| a.prefix_len != 32);
+        let mut has_placeholder = false;
         if let Some(copy) =
             copies.find(|a| a.blocks_assignment(prefix_len) || displaces_host_address(a))
         {
+            // With an address's last copy, the kernel deletes the routes that have it as `src`.
+            // After an error or a crash, the placeholder expires.
+            if needs_placeholder {
+                self.vip.add_address(link, ip, 32, MIN_ADDRESS_LIFETIME)?;
+                has_placeholder = true;
+            }
             self.vip.delete_address(link, ip, copy.prefix_len)?;
             is_intact = false;
         }
@@ -161,6 +244,9 @@ impl AddressWriter {
         };
         self.vip.add_address(link, ip, prefix_len, lifetime)?;
         self.target.record_assignment(ip, lifetime);
+        if has_placeholder && prefix_len != 32 {
+            self.vip.delete_address(link, ip, 32)?;
+        }
         let announce_at = self.next_announcements.entry(ip).or_insert(now + ANNOUNCE_INTERVAL);
         if !is_intact && previous.is_some_and(|held| now < held.expires_at || held.error.is_some())
         {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tierce_api::control::RouteView;
 use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config};
-use tierce_gate::vip::{ANNOUNCE_SCHEDULE, Link, VipError, VipManager};
+use tierce_gate::vip::{ANNOUNCE_SCHEDULE, AssignedAddress, Link, VipError, VipManager};
 use tierce_gate::{Deadline, Gate, GateError, IntentStore, ShutPolicy};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
@@ -93,7 +93,7 @@ impl Endpoints {
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
             address_refresher: None,
-            address_repair: AddressRepairTarget::default(),
+            address_repair: AddressRepairTarget::new(IntentStore::new(&config.runtime_dir())),
             addresses_refreshed_at: HolderTime::default(),
             connection_cleanup: ConnectionCleanupQueue::default(),
             route_announcers: RouteAnnouncers::new(config),
@@ -115,7 +115,7 @@ impl Endpoints {
                         Some(format!("gate = \"required\" for {}: {reason}", address.ip));
                 }
             }
-            if address.interface.is_some() && matches!(self.vip_manager, LazyHandle::Unopened) {
+            if matches!(self.vip_manager, LazyHandle::Unopened) {
                 let opened =
                     spawn_address_refresher(self.address_repair.clone()).and_then(|refresher| {
                         self.address_refresher = Some(refresher);
@@ -127,6 +127,7 @@ impl Endpoints {
                 };
             }
         }
+        self.warn_if_standby_would_answer(settings);
         for route in &settings.routes {
             if let Err(reason) = self.route_announcers.start_announcer(route) {
                 start_blocker = start_blocker.or(Some(format!("route: {reason}")));
@@ -254,30 +255,67 @@ impl Endpoints {
         }
     }
 
-    /// Returns the times at which to repeat the address announcement that `open` sends. Empty if
-    /// the address has no interface.
+    /// Returns the times at which to repeat the address announcement that `open` sends.
     pub(crate) fn reannounce_times(settings: &TicketSettings, now: HolderTime) -> Vec<HolderTime> {
-        let has_interface = settings.addresses.iter().any(|a| a.interface.is_some());
-        if has_interface {
-            ANNOUNCE_SCHEDULE.iter().skip(1).map(|d| now + *d).collect()
-        } else {
+        if settings.addresses.is_empty() {
             Vec::new()
+        } else {
+            ANNOUNCE_SCHEDULE.iter().skip(1).map(|d| now + *d).collect()
         }
     }
 
-    /// Announces the address to the neighbours on its link. A failure is only logged, because the
+    /// Announces each address to the neighbours on its links. A failure is only logged, because the
     /// announcement is repeated.
     pub(crate) fn announce_address(&mut self, settings: &TicketSettings) {
+        let mut assigned = Vec::new();
         for address in &settings.addresses {
-            let Some(name) = &address.interface else { continue };
             let ip = address.ip;
-            let result = self.vip_manager().and_then(|vip| {
-                let link: Result<Link, VipError> = vip.find_link(name);
-                link.and_then(|link| vip.announce_to_neighbours(link, ip))
-                    .map_err(EndpointError::from)
+            let result = self.find_links(address, &mut assigned).and_then(|links| {
+                let vip = self.vip_manager()?;
+                let results = links.into_iter().map(|link| vip.announce_to_neighbours(link, ip));
+                results.fold(Ok(()), Result::and).map_err(EndpointError::from)
             });
             if let Err(reason) = result {
                 tracing::warn!(%ip, %reason, "cannot announce the address to its neighbours");
+            }
+        }
+    }
+
+    /// Returns the configured interface, or else the links on which the system has set the address.
+    /// `assigned` keeps the machine's addresses between calls, and is filled if it is empty.
+    fn find_links(
+        &mut self,
+        address: &AddressConfig,
+        assigned: &mut Vec<AssignedAddress>,
+    ) -> Result<Vec<Link>, EndpointError> {
+        let vip = self.vip_manager()?;
+        if let Some(name) = &address.interface {
+            return Ok(vec![vip.find_link(name)?]);
+        }
+        if assigned.is_empty() {
+            *assigned = vip.list_addresses()?;
+        }
+        Ok(vip.find_ethernet_links(assigned, address.ip)?)
+    }
+
+    /// Only warns, because this machine cannot tell whether another site is on the same link.
+    fn warn_if_standby_would_answer(&mut self, settings: &TicketSettings) {
+        let mut assigned = Vec::new();
+        for address in settings.addresses.iter().filter(|a| a.interface.is_none()) {
+            let is_silenced = match &self.gate {
+                LazyHandle::Ready(gate) if is_gated(settings, address) => {
+                    address.ip.is_ipv6() || gate.gates_arp()
+                }
+                _ => false,
+            };
+            if !is_silenced
+                && self.find_links(address, &mut assigned).is_ok_and(|links| !links.is_empty())
+            {
+                tracing::warn!(
+                    ip = %address.ip,
+                    "no gate keeps a standby from answering neighbours for this address; if sites \
+                     share the link, remove it from the system's configuration and set `interface`"
+                );
             }
         }
     }
@@ -345,13 +383,13 @@ impl Endpoints {
                 if is_gated(settings, address) {
                     by_deadline.entry(deadline.as_nanos()).or_default().push(address);
                 }
-                leased.extend(address.interface.clone().map(|interface| AddressRefresh {
+                leased.push(AddressRefresh {
                     ip: address.ip,
                     prefix_len: prefix_length(address),
-                    interface,
+                    interface: address.interface.clone(),
                     deadline: *deadline,
                     outlives_lease,
-                }));
+                });
             }
         }
         for (deadline, addresses) in by_deadline {
@@ -419,15 +457,20 @@ impl Endpoints {
         lines
     }
 
-    /// Tells the reconciler which of the addresses that Tierce sets would answer at a standby.
-    pub(super) fn publish_ungated_addresses<'a>(
+    /// Tells the reconciler which addresses need a gate, and which of those that Tierce sets would
+    /// answer at a standby.
+    pub(super) fn publish_gate_coverage<'a>(
         &self,
         tickets: impl Iterator<Item = &'a TicketSettings>,
     ) {
         let has_gate = matches!(self.gate, LazyHandle::Ready(_));
         let addresses = tickets.flat_map(|t| t.addresses.iter().map(move |address| (t, address)));
-        let ungated =
-            addresses.filter(|(t, a)| a.interface.is_some() && !(has_gate && is_gated(t, a)));
+        let addresses: Vec<_> = addresses.collect();
+        let gated = addresses.iter().filter(|(t, a)| is_gated(t, a));
+        self.address_repair.set_gated_addresses(gated.map(|(_, address)| address.ip).collect());
+        let ungated = addresses
+            .into_iter()
+            .filter(|(t, a)| a.interface.is_some() && !(has_gate && is_gated(t, a)));
         self.address_repair.set_ungated_addresses(ungated.map(|(_, address)| address.ip).collect());
     }
 

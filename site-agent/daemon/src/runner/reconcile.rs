@@ -31,7 +31,7 @@ impl RunnerTask {
             }
         }
         self.reconciler.set_managed_units(units);
-        self.endpoints.publish_ungated_addresses(self.tickets.iter().map(|entry| &entry.settings));
+        self.endpoints.publish_gate_coverage(self.tickets.iter().map(|entry| &entry.settings));
     }
 
     pub(super) fn report_repairs(&mut self, mut repairs: Vec<Repair>) {

@@ -37,6 +37,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "unit-standby",
     "guests-kinds",
     "guests-limits",
+    "guests-mounts",
     "restart-pacemaker",
     "pacemaker-stopped",
     "restart-nodes",
@@ -134,6 +135,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ),
     ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),
     ("guests-limits", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-limits.md"]),
+    ("guests-mounts", &["tests/machines/pages/guest-mounts.md"]),
     (
         "kinds-faults",
         &[SERVICES_PAGE, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"],

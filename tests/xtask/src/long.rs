@@ -131,6 +131,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     guest_scenario_job("guests-kinds", "tests uncontained resources under each fault"),
     guest_scenario_job("guests-limits", "tests a lack of memory, and stops that hang"),
+    guest_scenario_job("guests-mounts", "tests a file system that stays mounted"),
     long_rust_test_job("guests-resets", "tests watchdogs, SBD and VRFs", |cx| {
         run_guest_tests(cx, "not package(tierce-rig) and not test(guest_dumps)")
     }),

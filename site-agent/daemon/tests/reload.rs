@@ -92,7 +92,7 @@ fn reload_applies_each_key_like_restart_or_refuses_it_by_name() {
             assert!(changes.iter().any(|c| c.starts_with(&format!("{key} ="))), "add {key}");
         }
     }
-    let env = [("TIERCE_LOG", "info,tierce_agent::runner::event_loop=trace".to_owned())];
+    let env = [("TIERCE_LOG", "info,tierce_agent::runner::settings_reload=trace".to_owned())];
     cluster.start_agent_with_env(paris, &env);
     let mut ignored = Vec::new();
     for change in TOP_LEVEL_CONFIG_EDITS.iter().chain(TICKET_CONFIG_EDITS) {

@@ -96,6 +96,8 @@ struct DeviationStreak {
     count: u32,
     /// Of the newest deviation.
     min_ratio_ppm: u128,
+    /// The lowest upper bound that the samples since then have given.
+    max_ratio_ppm: u128,
 }
 
 #[derive(Clone, Debug)]
@@ -111,9 +113,12 @@ struct VoterClock {
 
 impl VoterClock {
     fn extend_streak(&mut self, now: HolderTime, min_ratio_ppm: u128, timing: &Timing) {
+        // A long pause can disprove a rate that the short pause before it could not.
+        self.streak.take_if(|streak| rules::s4_disproves_rate(streak.max_ratio_ppm, min_ratio_ppm));
         let (started_at, count) =
             self.streak.map_or((now, 1), |s| (s.started_at, s.count.saturating_add(1)));
-        self.streak = Some(DeviationStreak { started_at, count, min_ratio_ppm });
+        self.streak =
+            Some(DeviationStreak { started_at, count, min_ratio_ppm, max_ratio_ppm: u128::MAX });
         // A snapshot of a virtual machine can pause it several times in quick succession.
         if count >= DEVIATIONS_FOR_WRONG_RATE && now.since(started_at) >= timing.promise / 2 {
             self.faster_until = now + audit_window(timing);
@@ -173,6 +178,7 @@ impl ClockAudit {
         } else {
             let max_ratio_ppm = elapsed.max_ratio_ppm(timing);
             clock.streak.take_if(|streak| {
+                streak.max_ratio_ppm = streak.max_ratio_ppm.min(max_ratio_ppm);
                 is_window_over || rules::s4_disproves_rate(max_ratio_ppm, streak.min_ratio_ppm)
             });
         }

@@ -468,9 +468,9 @@ pub(crate) fn s4_are_samples_comparable(earlier: ClockId, later: ClockId) -> boo
     earlier == later || is_active(Bug::ClockIdIgnored)
 }
 
-/// A deviation was a pause if the ratio of the rates has provably been lower since.
-pub(crate) fn s4_disproves_rate(max_ratio_since: u128, min_ratio_during: u128) -> bool {
-    max_ratio_since < min_ratio_during && !is_active(Bug::PausesAddUp)
+/// A deviation was a pause if the ratio of the rates was provably lower just before or after it.
+pub(crate) fn s4_disproves_rate(max_ratio_outside: u128, min_ratio_during: u128) -> bool {
+    max_ratio_outside < min_ratio_during && !is_active(Bug::PausesAddUp)
 }
 
 /// `granted_by` has the voters that granted a renewal that was sent after the pause.

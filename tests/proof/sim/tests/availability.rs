@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use tierce_sim::World;
-use tierce_sim::availability::{PHASE_COUNT, TolerableFault};
+use tierce_sim::availability::{PHASE_COUNT, TolerableFault, run_seed};
 use tierce_sim::network::Network;
 use tierce_ticket::timing::{Profile, Timing};
 
@@ -102,4 +102,10 @@ fn holder_retries_only_while_its_lease_lacks_a_majority() {
     assert!((38..=51).contains(&during_cut), "{during_cut} renewals in 10 periods");
     w.run_for(w.timing.promise);
     assert!(count_renewals(&mut w, 100) <= 102, "retries outlast the lease");
+}
+
+/// This seed pauses the holder's guest for 115, 66 and 207 ms within one lease (S4).
+#[test]
+fn unequal_pauses_in_quick_succession_are_no_wrong_rate() {
+    run_seed(2370, 40).unwrap();
 }

@@ -76,18 +76,17 @@ pub(crate) fn fill_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
 }
 
 pub(crate) fn hang_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
-    let cluster = &mut lab.cluster;
+    let cluster = &lab.cluster;
     let disk = cluster.disk(holder).context("the holder has no disk of its own")?;
     disk.freeze()?;
+    // A stalled disk alone ends no lease (S3), so the holder must also lose its voters.
+    std::thread::sleep(LEASE_DURATION);
+    cluster.net().isolate(holder);
     std::thread::sleep(POST_FAULT_OBSERVATION_TIME + LEASE_DURATION);
     // Thaw the disk before returning, because a process that is blocked in a write cannot be killed
     // until the write completes.
     disk.thaw();
-    Ok(format!(
-        "writes at {} hung for {:?}",
-        MEMBER_NAMES[holder],
-        POST_FAULT_OBSERVATION_TIME + LEASE_DURATION
-    ))
+    Ok(format!("{} was cut off while its writes hung", MEMBER_NAMES[holder]))
 }
 
 pub(crate) fn booth_fail_writes(lab: &mut BoothLab) -> anyhow::Result<Duration> {

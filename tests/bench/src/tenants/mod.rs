@@ -167,18 +167,21 @@ struct LoadGeneratorProcess {
 impl LoadGeneratorProcess {
     fn wait_for_phase(&mut self, phase: &str) -> anyhow::Result<Value> {
         let found = poll_until(PHASE_TIMEOUT, || {
-            self.output.read_new_lines().into_iter().find_map(|line| {
+            let exit_status = self.process.exit_status();
+            let report = self.output.read_new_lines().into_iter().find_map(|line| {
                 if !line.starts_with('{') {
                     eprintln!("   {}: {line}", self.name);
                     return None;
                 }
                 let value: Value = serde_json::from_str(&line).ok()?;
                 (value["now"] == phase).then_some(value)
-            })
+            });
+            let exit_error = |status| Err(anyhow::anyhow!("the {} ended: {status}", self.name));
+            report.map(Ok).or_else(|| exit_status.map(exit_error))
         });
         found.with_context(|| {
             format!("the {} has not reached `{phase}` in {PHASE_TIMEOUT:?}", self.name)
-        })
+        })?
     }
 }
 

@@ -19,6 +19,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "data-setup-nodes",
     "postgresql-accidents",
     "mariadb-accidents",
+    "valkey-accidents",
     "patroni-accidents",
     "stalled-disks",
     "unit-lifecycle",
@@ -102,6 +103,10 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("partial-site-stop", &["tests/machines/pages/partial-site-stop.md"]),
     ("patroni-accidents", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-accidents.md"]),
     ("postgresql-accidents", &["tests/machines/pages/postgresql-accidents.md"]),
+    (
+        "valkey-accidents",
+        &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-accidents.md"],
+    ),
     ("mariadb-accidents", &["tests/machines/pages/mariadb-accidents.md"]),
     ("agent-timing", &["tests/machines/pages/agent-timing.md"]),
     ("stop-reload", &["tests/machines/pages/stop-reload.md"]),

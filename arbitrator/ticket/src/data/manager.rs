@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempt::PromotionAttempt;
 use super::{
-    Ceiling, CopyRecord, CopyReport, CopyRole, DataOp, Lineage, PrimaryReport, ProgressMarks,
-    ProgressStamp, PromotionBlocker, ReplicationState, StandbyName, StoreHealth, StoreObservation,
-    TicketOwnership, TimelineFork, Unit,
+    Ceiling, CommitWait, CopyRecord, CopyReport, CopyRole, DataOp, Lineage, PrimaryReport,
+    ProgressMarks, ProgressStamp, PromotionBlocker, ReplicationState, StandbyName, StoreHealth,
+    StoreObservation, TicketOwnership, TimelineFork, Unit,
 };
 use crate::entry::Note;
 use crate::ids::{CopyName, MemberName, SessionId};
@@ -316,6 +316,11 @@ impl CopyManager {
     fn next_primary_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
         let (observation, data) = (context.observation, context.replication_state);
         let desired = context.desired_synchronous_standbys(self.no_standby_policy);
+        let is_proven = observation.commit_wait == CommitWait::Proven;
+        if !is_proven {
+            // A standby must catch up again, because it may lack an acknowledged commit.
+            self.catch_up_target = None;
+        }
         let barrier = self
             .catch_up_target
             .as_mut()
@@ -338,7 +343,7 @@ impl CopyManager {
         };
         let awaited = desired
             .intersection(&observation.synchronous)
-            .filter(|name| !context.may_be_impostor(name));
+            .filter(|name| is_proven && !context.may_be_impostor(name));
         let synchronous: BTreeMap<_, _> = awaited.clone().filter_map(synchronous_entry).collect();
         let acknowledged_offset = awaited
             .filter(|name| synchronous.contains_key(&name.copy))

@@ -45,8 +45,8 @@ pub use manager::{
     CopyContext, CopyManager, CopyStep, NoStandbyPolicy, PromotionRank, RejoinPolicy, ServiceIntent,
 };
 pub use observation::{
-    Freshness, ParseStandbyNameError, StandbyId, StandbyName, StoreHealth, StoreObservation,
-    StoreWarnings, WarningKind,
+    CommitWait, Freshness, ParseStandbyNameError, StandbyId, StandbyName, StoreHealth,
+    StoreObservation, StoreWarnings, WarningKind,
 };
 pub use progress::{ProgressMark, ProgressMarks, ProgressStamp};
 pub use synchronous::{NameDispute, NameDisputes};

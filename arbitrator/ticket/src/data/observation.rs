@@ -113,6 +113,16 @@ impl From<CopyName> for StandbyName {
     }
 }
 
+/// Whether a primary is certain to keep waiting for its synchronous standbys (D6).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CommitWait {
+    #[default]
+    Proven,
+    /// It could acknowledge a commit without them, so the ledger counts none as synchronous.
+    Unproven,
+}
+
 /// The state of a store at one moment. A driver script prints it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -134,6 +144,8 @@ pub struct StoreObservation {
     pub duplicate_replicas: BTreeSet<StandbyName>,
     /// The standbys that commits wait for.
     pub synchronous: BTreeSet<StandbyName>,
+    /// Primary only.
+    pub commit_wait: CommitWait,
     /// The offset at which commits wait. Only a store that can enforce a ceiling has one.
     #[serde(rename = "limit")]
     pub write_limit: Option<u64>,

@@ -189,6 +189,11 @@ impl DataDriver {
     ) -> Result<StoreObservation, DriverError> {
         let request = self.request(Action::Observe, time_limit);
         validate_observation(self.send(&Request { may_replace_observer: true, ..request }).await?)
+            .inspect(|observation| {
+                if observation.role == CopyRole::Primary {
+                    self.record_primary_time();
+                }
+            })
     }
 
     /// Describes a demoted primary as a standby that is down. Returns `None` unless it has stopped,
@@ -211,7 +216,7 @@ impl DataDriver {
 
     /// Observes a promoted store for its monitor. A server that lives but cannot be asked has the
     /// role `Unknown`, which is no reason to stop it (O1). If even its life is unknown, the monitor
-    /// looks again for a quarter of `time_limit`.
+    /// looks again for a quarter of `time_limit`. A restarted server must tell its role.
     pub(crate) async fn monitor_store(
         &self,
         time_limit: Duration,
@@ -222,18 +227,22 @@ impl DataDriver {
             return Ok(observation.filter(|found| found.position.is_some()).unwrap_or_default());
         }
         let retry_until = Instant::now() + time_limit / 4;
-        loop {
+        let observation = loop {
             let error = match self.observe_store(time_limit / 2).await {
-                Ok(observation) => return Ok(observation),
+                Ok(observation) => break observation,
                 Err(error) => error,
             };
             match self.server_pids(time_limit / 8).await {
                 Some(pids) if pids.is_empty() => return Err(error),
                 None if self.is_script() && Instant::now() > retry_until => return Err(error),
                 None if self.is_script() => sleep(COPY_POLL_INTERVAL.min(time_limit / 16)).await,
-                _ => return Ok(StoreObservation::default()),
+                _ => break StoreObservation::default(),
             }
+        };
+        if observation.role == CopyRole::Unknown && self.has_restarted(time_limit / 16).await {
+            return Err(DriverError::Restarted);
         }
+        Ok(observation)
     }
 
     /// Fails for a `Commit` step, which belongs to the ledger.

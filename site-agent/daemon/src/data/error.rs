@@ -19,6 +19,8 @@ pub(crate) enum DriverError {
     MalformedResponse(#[from] serde_json::Error),
     #[error("the driver's answer does not match the request")]
     UnexpectedResponse,
+    #[error("the server has restarted since its promotion, and its role is unknown")]
+    Restarted,
     #[error("{0} failed: {1}")]
     Refused(&'static str, tierce_driver_protocol::Failure),
     #[error("the driver's answer to position is not valid: {0}")]

@@ -12,6 +12,7 @@ pub(crate) mod driver;
 mod error;
 pub mod primary;
 mod promotion;
+mod restart;
 mod script;
 mod transport;
 

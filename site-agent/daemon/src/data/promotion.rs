@@ -62,8 +62,12 @@ impl DataDriver {
     ) -> Result<(), DriverError> {
         // The observer refuses this request if a demotion overtakes it, and so lifts the rule.
         let request = self.request(Action::Promote { timeline }, timeout);
+        // The time is recorded twice, because a promotion can fail halfway or restart the server.
+        self.record_primary_time();
         self.arm_egress_rule(timeout).await?;
-        self.send(&request).await.map(drop)
+        self.send(&request).await?;
+        self.record_primary_time();
+        Ok(())
     }
 
     /// Arms the egress rule again if it may not cover the server, as after a restart or promotion
@@ -196,7 +200,11 @@ impl DataDriver {
         let Err(error) = self.call(Action::Demote(urgency), time_limit).await else {
             return Ok(());
         };
-        if !may_kill && !matches!(error, DriverError::Refused(_, Failure::Stuck)) {
+        // A restarted server has accepted no writes, so a kill loses nothing.
+        let must_kill = may_kill
+            || matches!(error, DriverError::Refused(_, Failure::Stuck))
+            || self.has_restarted(timeout / 16).await;
+        if !must_kill {
             return Err(error);
         }
         tracing::warn!(%error, "demotion not confirmed; killing the server");

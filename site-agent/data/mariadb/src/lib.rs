@@ -13,6 +13,7 @@ mod standby;
 mod status;
 #[cfg(test)]
 mod tests;
+mod text_scan;
 mod tools;
 
 use std::cell::{Cell, RefCell};
@@ -46,6 +47,9 @@ use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
 const PROMOTED_FILE: &str = "tierce.promoted";
 const LOG_RECORD_FILE: &str = "tierce.binlog";
 const ROW_CACHE_FILE: &str = "tierce.row";
+
+/// The whole check has 10 s, and a large table must not hide its other results.
+const TEXT_CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 struct CachedOptions {
@@ -285,7 +289,8 @@ impl Driver for Mariadb {
             problems.extend(session.run(&[DUMP_PROBLEMS]).await?.all("problem").to_vec());
             let status = session.status().await?;
             ensure!(!status.has_filter, FILTER_PROBLEM);
-            status.ensure_unfiltered()
+            status.ensure_unfiltered()?;
+            Box::pin(session.check_text(TEXT_CHECK_LIMIT)).await
         });
         let errors = [
             server.await.err().filter(|error| !is_not_listening(error) && !is_busy(error)),

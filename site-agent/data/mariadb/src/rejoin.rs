@@ -24,51 +24,9 @@ pub(crate) const STAGING_SUFFIX: &str = "seeding";
 /// A new copy is flushed once, when it is complete.
 const NO_SYNC_OPTIONS: [&str; 2] = ["--debug-no-sync", "--innodb-flush-log-at-trx-commit=0"];
 
-/// Selects one query in hexadecimal for each table whose text may not survive UTF-8. That query
-/// returns the table's name if a value would change. A definition shows a label beyond `utf8mb3`
-/// as a question mark.
-const TEXT_SCANS: &str = "select hex(concat(
-    'select ', quote(concat(table_schema, '.', table_name)),
-    ' from `', replace(table_schema, '`', '``'), '`.`', replace(table_name, '`', '``'), '`',
-    if(table_type = 'SYSTEM VERSIONED', ' for system_time all', ''), ' where ',
-    group_concat(
-        'hex(`', replace(column_name, '`', '``'), '`) <> hex(convert(convert(`',
-        replace(column_name, '`', '``'), '` using ',
-        if(data_type in ('enum', 'set'), 'utf8mb3', 'utf8mb4'), ') using ', character_set_name, '))'
-        separator ' or '),
-    ' limit 1'))
-from information_schema.columns c join information_schema.tables t using (table_schema, table_name)
-where engine = 'InnoDB' and is_generated = 'NEVER'
-    and hex(concat(c.table_schema, c.table_name)) = hex(concat(t.table_schema, t.table_name))
-    and (character_set_name not in ('latin1', 'utf8mb3', 'utf8mb4') or column_type like '%?%')
-group by hex(table_schema), hex(table_name)";
-
 impl RemoteServer<'_> {
-    /// A dump in the character set `binary` is no cure. It destroys UUID and INET6 values, and
-    /// labels and defaults that are not in UTF-8.
-    async fn check_text(&self) -> Result<()> {
-        const SETTINGS: &str = "set names utf8mb4, sql_mode = '', max_statement_time = 0, \
-            group_concat_max_len = 1048576, sql_select_limit = 18446744073709551615";
-        let scans = self.query_while_alive(&format!("{SETTINGS}; {TEXT_SCANS}")).await?;
-        for scan in scans.lines() {
-            // The client would obey its own commands in any other text.
-            ensure!(
-                scan.bytes().all(|byte| byte.is_ascii_hexdigit()),
-                "the primary has sent an invalid list of tables"
-            );
-            let query = format!("{SETTINGS}; execute immediate _utf8mb4 x'{scan}'");
-            let table = self.query_while_alive(&query).await?;
-            ensure!(
-                table.is_empty(),
-                "a dump would change text in {}; use VARBINARY, or VARCHAR in utf8mb4",
-                table.trim()
-            );
-        }
-        Ok(())
-    }
-
     /// Each query is watched by itself, because the polls can miss a long series of short sessions.
-    async fn query_while_alive(&self, query: &str) -> Result<String> {
+    pub(crate) async fn query_while_alive(&self, query: &str) -> Result<String> {
         tokio::select! {
             outcome = Box::pin(self.query(query)) => outcome,
             () = Box::pin(self.wait_for_lost_dump()) => bail!("the primary does not answer"),
@@ -173,6 +131,9 @@ impl Mariadb {
             wait_until(Duration::from_mins(10), async || Ok(connect().await.is_ok())).await?;
             let mut session = connect().await?;
             source.dump_into(&staging).await?;
+            // Clients have written since the first scan. If such a value is gone again, the log
+            // replaces its row, or the applier stops because it cannot find the row.
+            Box::pin(source.check_text()).await?;
             // The server hangs if one system variable is assigned straight to the log's state.
             let statements = [
                 "reset slave all",

@@ -132,7 +132,12 @@ impl Session {
         Ok(self.query_for(limit, statement).await?.is_some())
     }
 
-    async fn query_for(&mut self, limit: Duration, statement: &str) -> Result<Option<Columns>> {
+    /// Returns `None` if the statement has not finished within `limit`.
+    pub(crate) async fn query_for(
+        &mut self,
+        limit: Duration,
+        statement: &str,
+    ) -> Result<Option<Columns>> {
         let seconds = limit.as_secs_f64();
         let bounded = format!(
             "set statement max_statement_time = {seconds}, lock_wait_timeout = {} for {statement}",

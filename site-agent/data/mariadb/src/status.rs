@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use tierce_driver_api::{Context as _, Result, ensure};
-use tierce_ticket::data::{CopyRole, Position, StandbyName, StoreHealth, StoreObservation};
+use tierce_ticket::data::{
+    CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation,
+};
 use tierce_ticket::ids::CopyName;
 
 /// After `RESET MASTER`, nobody knows the last sequence number. No timeline has so many
@@ -510,7 +512,12 @@ impl ServerStatus {
             [standby] if waits && (self.is_read_only || self.has_proof() || self.is_locked) => {
                 observation.synchronous.insert((*standby).clone().into());
             }
-            // No copy has this name, so the ledger drops the standby, and `synchronize` runs again.
+            [standby] if semi_sync.is_enabled && !self.is_read_only => {
+                observation.synchronous.insert((*standby).clone().into());
+                observation.commit_wait = CommitWait::Unproven;
+            }
+            // `commit_wait` needs a primary with one standby. No copy has this name, so
+            // `synchronize` runs again.
             _ if semi_sync.is_enabled => {
                 observation.synchronous.extend("unproven".parse::<StandbyName>());
             }

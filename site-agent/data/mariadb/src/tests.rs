@@ -1,5 +1,5 @@
 use tierce_tests::fuzz;
-use tierce_ticket::data::{Position, StoreHealth, StoreObservation};
+use tierce_ticket::data::{CommitWait, Position, StoreHealth, StoreObservation};
 
 use crate::primary::may_list_any;
 use crate::rejoin::begins_transaction;
@@ -73,12 +73,12 @@ fn standby_is_synchronous_only_with_a_current_proof() {
     for (changes, awaited, acknowledged) in [
         ("", "rome", Some(50)),
         ("proof=;locked=1", "rome", Some(0)),
-        ("Rpl_semi_sync_master_no_tx=1", "unproven", Some(0)),
-        ("Rpl_semi_sync_master_no_times=1", "unproven", Some(0)),
-        ("Rpl_semi_sync_master_clients=2", "unproven", Some(0)),
-        ("always_waits=0", "unproven", Some(0)),
-        ("created=8", "unproven", None),
-        ("record=7 20 false", "unproven", Some(0)),
+        ("Rpl_semi_sync_master_no_tx=1", "rome, unproven", Some(0)),
+        ("Rpl_semi_sync_master_no_times=1", "rome, unproven", Some(0)),
+        ("Rpl_semi_sync_master_clients=2", "rome, unproven", Some(0)),
+        ("always_waits=0", "rome, unproven", Some(0)),
+        ("created=8", "rome, unproven", None),
+        ("record=7 20 false", "rome, unproven", Some(0)),
         ("overdue=77", "rome", None),
         ("Host=spare", "rome", None),
         ("semi_sync=0", "", Some(0)),
@@ -86,7 +86,10 @@ fn standby_is_synchronous_only_with_a_current_proof() {
         ("semi_sync=0;caught_up=0", "", None),
     ] {
         let observation = observe(changes).unwrap();
-        let names: String = observation.synchronous.iter().map(ToString::to_string).collect();
+        let mut names: String = observation.synchronous.iter().map(ToString::to_string).collect();
+        if observation.commit_wait == CommitWait::Unproven {
+            names.push_str(", unproven");
+        }
         let offset = observation.replicas.into_values().next();
         assert_eq!((names.as_str(), offset), (awaited, acknowledged), "{changes}");
     }

@@ -37,8 +37,10 @@ use tierce_postgresql::observe::{ServerStatus, StatusReader};
 use tierce_postgresql::remote::RemoteServer;
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::{Session, quote_literal};
-use tierce_postgresql::{fallback, prepare, rejoin, synchronous};
-use tierce_ticket::data::{CopyRole, StandbyName, StoreObservation, StoreWarnings, WarningKind};
+use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
+use tierce_ticket::data::{
+    CommitWait, CopyRole, StandbyName, StoreObservation, StoreWarnings, WarningKind,
+};
 use tierce_ticket::ids::CopyName;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use ureq::http::Method;
@@ -175,6 +177,17 @@ impl Patroni {
         self.fallback_problem
             .replace(remedy.map(|text| format!("ALTER SYSTEM RESET could lose commits; {text}")));
         self.check_fallback().and(written)
+    }
+
+    fn server_config_file(&self, data_dir: &Path) -> Result<PathBuf> {
+        Ok(PatroniConfig::load(self.config_file())?.server_config_file(data_dir))
+    }
+
+    fn commit_wait(&self, data_dir: &Path) -> CommitWait {
+        let file = self.server_config_file(data_dir);
+        let is_unproven = self.check_fallback().is_err()
+            || file.is_ok_and(|file| fallback::is_overridden(&file, data_dir));
+        if is_unproven { CommitWait::Unproven } else { CommitWait::Proven }
     }
 
     fn check_fallback(&self) -> Result<()> {
@@ -364,8 +377,8 @@ impl Driver for Patroni {
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
         observation.warnings.extend(self.warnings.borrow().clone());
-        if self.fallback_problem.borrow().is_some() {
-            fallback::mark_unproven(&mut observation, &self.spec.local_copy);
+        if observation.role == CopyRole::Primary && !observation.synchronous.is_empty() {
+            observation.commit_wait = self.commit_wait(&server.directory);
         }
         let file_problem = self.file_problems().into_iter().next();
         self.readiness.borrow_mut().annotate(&mut observation, file_problem.clone().or(blocker));
@@ -392,7 +405,11 @@ impl Driver for Patroni {
         let invalid = addresses.map(|address| address.parse::<Endpoint>()).find_map(Result::err);
         let errors = invalid.into_iter().chain(self.directory.ensure_can_hide().err());
         problems.extend(errors.map(|error| error.to_string()));
-        problems.extend(rejoin::layout_problems(&self.server().directory));
+        let server = self.server();
+        problems.extend(rejoin::layout_problems(&server.directory));
+        if let Ok(file) = self.server_config_file(&server.directory) {
+            problems.extend(tls_key::find_problem(&file, &server.directory));
+        }
         if let Ok((_, problem)) = self.inspect_cluster(REQUEST_TIMEOUT).await {
             problems.extend(problem);
         }
@@ -400,6 +417,9 @@ impl Driver for Patroni {
             && let Ok(found) = self.server_problems(&session).await
         {
             problems.extend(found.into_values());
+            if let Ok(status) = ServerStatus::query(&session).await {
+                problems.extend(status.find_subscription_problem());
+            }
         }
         Ok(problems)
     }
@@ -645,7 +665,7 @@ impl Driver for Patroni {
         );
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
         let _ = async { self.archive()?.save_backlog().await }.await;
-        let main_file = PatroniConfig::load(self.config_file())?.server_config_file(&server.home);
+        let main_file = self.server_config_file(&server.home)?;
         let saved = rejoin::seed(&server, &remote, &self.directory, &main_file).await?;
         self.start_rejoined(source).await;
         Ok(saved)

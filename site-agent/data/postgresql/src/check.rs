@@ -4,10 +4,10 @@ use nix::unistd::{AccessFlags, access};
 use tierce_driver_api::Result;
 
 use crate::conf_file::Configuration;
-use crate::observe::required_wal_senders;
+use crate::observe::{ServerStatus, required_wal_senders};
 use crate::session::Session;
 use crate::slots::{CANNOT_FOLLOW, Slot};
-use crate::{Postgresql, rejoin};
+use crate::{Postgresql, rejoin, tls_key};
 
 const MIN_VERSION: u32 = 14;
 const DEFAULT_PORT: u16 = 5432;
@@ -129,6 +129,7 @@ impl Postgresql {
             problems.extend(find_port_problem(address, port, self.params.local_port));
         }
         problems.extend(rejoin::layout_problems(&self.server.directory));
+        problems.extend(tls_key::find_problem(&self.params.config_file, &self.server.directory));
         if self.server.version().is_some_and(|version| version < MIN_VERSION) {
             problems.push(format!("Tierce needs PostgreSQL {MIN_VERSION} or later"));
         }
@@ -148,6 +149,7 @@ impl Postgresql {
         if let Ok(session) = self.server.connect().await
             && !session.query_bool("pg_is_in_recovery()").await?
         {
+            problems.extend(ServerStatus::query(&session).await?.find_subscription_problem());
             let slots = Slot::query_all(&session).await?;
             let lost = slots.iter().filter(|slot| slot.is_logical && !slot.is_failover);
             problems.extend(lost.map(|slot| format!("the slot {} {CANNOT_FOLLOW}", slot.name)));

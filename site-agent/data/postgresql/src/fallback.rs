@@ -6,8 +6,6 @@
 use std::path::Path;
 
 use tierce_driver_api::{Result, ensure};
-use tierce_ticket::data::{CopyRole, StandbyId, StandbyName, StoreObservation};
-use tierce_ticket::ids::CopyName;
 
 use crate::conf_file::{self, AUTO_CONF, Configuration, format_line};
 use crate::server::{LocalServer, NO_TICKET};
@@ -78,17 +76,12 @@ pub async fn install(
     })
 }
 
-/// For a primary without the fallback. Replaces the awaited standbys with a name that no copy has,
-/// so that the ledger drops them. That name counts as connected if they all are.
-pub fn mark_unproven(observation: &mut StoreObservation, local_copy: &CopyName) {
-    if observation.role == CopyRole::Primary && !observation.synchronous.is_empty() {
-        // The policy `wait` would make commits wait for a name of another site.
-        let unproven = StandbyName { copy: local_copy.clone(), id: Some(StandbyId(0)) };
-        if observation.synchronous.iter().all(|name| observation.replicas.contains_key(name)) {
-            observation.replicas.insert(unproven.clone(), 0);
-        }
-        observation.synchronous = [unproven].into();
-    }
+/// True if a reset would uncover a line of `main_file`, where Patroni writes its parameters. Only
+/// reads, so that each observation can call it. `install` reports an unreadable file.
+pub fn is_overridden(main_file: &Path, data_dir: &Path) -> bool {
+    let mut all = Configuration::read(main_file, data_dir).unwrap_or_default();
+    all.0.retain(|entry| !entry.file.ends_with(AUTO_CONF));
+    all.entry(SYNCHRONOUS_STANDBYS).is_some_and(|entry| entry.file == main_file)
 }
 
 #[cfg(test)]
@@ -96,12 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unproven_primary_awaits_no_name_of_another_site() {
-        let local_copy: CopyName = "paris".parse().unwrap();
-        let mut primary =
-            StoreObservation { role: CopyRole::Primary, ..StoreObservation::default() };
-        primary.synchronous.insert("rome".parse().unwrap());
-        mark_unproven(&mut primary, &local_copy);
-        assert!(primary.synchronous.iter().map(|name| &name.copy).eq([&local_copy]));
+    fn only_a_line_of_the_main_file_overrides_the_fallback() {
+        let folder = tempfile::tempdir().unwrap();
+        let main_file = folder.path().join("postgresql.conf");
+        let line = format_line(SYNCHRONOUS_STANDBYS, "");
+        std::fs::write(folder.path().join(AUTO_CONF), &line).unwrap();
+        assert!(!is_overridden(&main_file, folder.path()));
+        std::fs::write(&main_file, line).unwrap();
+        assert!(is_overridden(&main_file, folder.path()));
     }
 }

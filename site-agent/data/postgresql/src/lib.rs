@@ -27,6 +27,7 @@ pub mod synchronous;
 #[cfg(test)]
 mod tests;
 mod timeline_gaps;
+pub mod tls_key;
 mod upstream;
 
 use std::cell::{Cell, RefCell};

@@ -42,6 +42,8 @@ pub struct ServerStatus {
     pub(crate) is_read_only: bool,
     /// By default, the commits of some role or database do not wait for a standby.
     pub(crate) has_local_commits: bool,
+    /// The database and the statement that make a subscription's commits wait for a standby.
+    pub(crate) subscription_remedy: Option<String>,
     pub(crate) senders: Vec<WalSender>,
 }
 
@@ -135,7 +137,19 @@ impl ServerStatus {
                 "synchronous_commit is not on, so a failover can lose acknowledged writes",
             ),
         ];
-        problems.into_iter().find(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+        problems
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map(|(_, text)| text.to_owned())
+            .or_else(|| self.find_subscription_problem())
+    }
+
+    /// A publisher never resends what a subscription has confirmed, even if no standby has it.
+    #[must_use]
+    pub fn find_subscription_problem(&self) -> Option<String> {
+        let remedy = self.subscription_remedy.as_ref()?;
+        (!self.is_standby && !self.synchronous_names.is_empty())
+            .then(|| format!("a failover can lose subscribed rows; run in the database {remedy}"))
     }
 }
 

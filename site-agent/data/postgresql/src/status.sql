@@ -19,6 +19,10 @@ select is_standby, conninfo, synchronous_names,
     current_setting('synchronous_commit') in ('off', 'local') or exists (
         select from pg_db_role_setting, unnest(setconfig) setting
         where setting ~* '^synchronous_commit=(off|local|false|no|0)$') has_local_commits,
+    -- A subscription has its own setting, which is off by default.
+    (select min(format('%I: ALTER SUBSCRIPTION %I SET (synchronous_commit = on)', datname, subname))
+        from pg_subscription join pg_database on pg_database.oid = subdbid
+        where subsynccommit ~* '^(off|local|false|no|0)$') subscription_remedy,
     array(select json_build_object('name', application_name,
             'is_streaming', sender.state = 'streaming',
             'sent_offset', sent_lsn - '0/0',

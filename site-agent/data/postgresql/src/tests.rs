@@ -69,6 +69,14 @@ fn slot(name: &str, flags: &str, retained_bytes: Option<u64>) -> Slot {
 }
 
 #[test]
+fn subscription_must_wait_if_other_commits_do() {
+    let mut status = ServerStatus { subscription_remedy: Some("shop".to_owned()), ..primary() };
+    assert!(status.to_observation(2, 1).problem.unwrap().ends_with("database shop"));
+    status.synchronous_names.clear();
+    assert_eq!(status.to_observation(2, 1).problem, None);
+}
+
+#[test]
 fn standby_without_upstream_has_a_position_only_after_its_replay() {
     for (conninfo, is_replay_complete, role) in [
         ("", false, CopyRole::Starting),

@@ -10,6 +10,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -23,7 +24,7 @@ use tierce_driver_api::{
     Context as _, DetachOutcome, Driver, HelperClient, Peer, Profile, Result, SavedData, StoreSpec,
     Urgency, async_trait, bail, ensure,
 };
-use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
+use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,6 +49,7 @@ pub struct Valkey {
     settings: Settings,
     helper: HelperClient,
     session: Mutex<Option<Session>>,
+    is_password_stale: Cell<bool>,
 }
 
 impl Valkey {
@@ -158,7 +160,13 @@ impl Driver for Valkey {
 
     fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self> {
         let settings = Settings::parse(&spec.driver, &spec.params)?;
-        Ok(Self { spec, settings, helper, session: Mutex::default() })
+        Ok(Self {
+            spec,
+            settings,
+            helper,
+            session: Mutex::default(),
+            is_password_stale: Cell::new(false),
+        })
     }
 
     async fn observe(&self) -> Result<StoreObservation> {
@@ -166,6 +174,10 @@ impl Driver for Valkey {
         match self.query_local().await {
             Ok((_, status)) => {
                 observation = status.to_observation(self.read_record().await?.as_ref());
+                if self.is_password_stale.get() {
+                    let text = "the server refuses a new login; update the password-file";
+                    observation.warnings.insert(WarningKind::Promotion, text.to_owned());
+                }
                 if let Err(error) = self.check_files().await {
                     observation.problem = Some(format!("{error:#}"));
                 }
@@ -202,6 +214,10 @@ impl Driver for Valkey {
     /// Leaves `replica-read-only` alone, because it is the only trace of writes on a standby.
     async fn reconcile(&self) -> Result<()> {
         let (session, status) = self.query_local().await?;
+        // The kept session outlives a change of the password.
+        if let Ok(password) = self.password().await {
+            self.is_password_stale.set(session.rejects_password(&password).await);
+        }
         if !status.keeps_backlog {
             session.send(&[command(KEEP_BACKLOG, &[])]).await?;
         }

@@ -62,6 +62,14 @@ impl Session {
         Ok(())
     }
 
+    /// The session stays logged in after a refusal.
+    pub(crate) async fn rejects_password(&self, password: &str) -> bool {
+        let result = self.send(&[command("AUTH default", &[password])]).await;
+        result.is_err_and(|error| {
+            error.downcast_ref::<RedisError>().and_then(RedisError::code) == Some("WRONGPASS")
+        })
+    }
+
     /// Saves a snapshot, and ends the server. It answers only if it refuses.
     pub(crate) async fn shut_down(&self) -> Result<()> {
         match self.send(&[command("SHUTDOWN SAVE", &[])]).await {

@@ -554,6 +554,15 @@ fn synchronous_fixture(name: &StandbyName) -> (ReplicationFixture, StoreObservat
 }
 
 #[test]
+fn unproven_wait_drops_the_standby_only_from_the_ledger() {
+    let (mut fixture, mut observation) = synchronous_fixture(&parse_name("b"));
+    observation.commit_wait = CommitWait::Unproven;
+    let step = next_driver_step(&mut fixture, &mut CopyManager::default(), "a", &observation);
+    assert_eq!(step, Some(CopyStep::SetSynchronous(observation.synchronous)));
+    assert!(fixture.0.synchronous.is_empty());
+}
+
+#[test]
 fn busy_primary_keeps_its_synchronous_standby() {
     let (mut fixture, serving) = synchronous_fixture(&parse_name("b"));
     let busy = StoreObservation { health: StoreHealth::Busy, ..StoreObservation::default() };

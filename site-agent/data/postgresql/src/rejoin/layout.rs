@@ -8,6 +8,7 @@ use nix::unistd::{AccessFlags, access};
 use tierce_driver_api::tools::sibling;
 use tierce_driver_api::{Context as _, Result};
 
+use super::site_files::SERVER_FOLDERS;
 use super::{file_name, list_entries};
 
 /// PostgreSQL's own tools skip names with this prefix.
@@ -110,8 +111,7 @@ pub fn layout_problems(directory: &Path) -> Vec<String> {
     };
     let problems = volumes.iter().filter_map(|volume| {
         nesting_problem(volume, directory).or_else(|| {
-            // Stray files are at the top, and a walk through all tables would be slow.
-            let entries = list_entries(&volume.path).ok()?.into_iter();
+            let entries = list_possible_stray_files(volume).into_iter();
             let entry = entries.filter(|entry| is_access_denied(entry, AccessFlags::R_OK)).min()?;
             Some(format!("a rewind or a seed cannot read {}; move it elsewhere", entry.display()))
         })
@@ -119,6 +119,25 @@ pub fn layout_problems(directory: &Path) -> Vec<String> {
     let is_link = directory.join("postgresql.auto.conf").is_symlink();
     let link = is_link.then(|| "a rewind fails while postgresql.auto.conf is a link".to_owned());
     problems.chain(link).collect()
+}
+
+/// Lists the top of a volume, and all that is in the operator's folders in the data directory. A
+/// walk through all tables would be slow.
+fn list_possible_stray_files(volume: &Volume) -> Vec<PathBuf> {
+    let mut entries = list_entries(&volume.path).unwrap_or_default();
+    let mut pending = entries.clone();
+    pending.retain(|entry| {
+        let mut skipped = SERVER_FOLDERS.split(' ').chain([INNER_STAGING_NAME]);
+        volume.kind == VolumeKind::Data && !skipped.any(|name| name == file_name(entry))
+    });
+    while let Some(entry) = pending.pop() {
+        if entry.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+            let children = list_entries(&entry).unwrap_or_default();
+            entries.extend_from_slice(&children);
+            pending.extend(children);
+        }
+    }
+    entries
 }
 
 pub(super) fn is_access_denied(path: &Path, mode: AccessFlags) -> bool {

@@ -34,8 +34,13 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(10);
 const MAX_RETAINED_SEGMENTS: usize = 800;
 
 /// `pg_rewind` would meet an unreadable file only after it has changed this copy.
-const READ_SOURCE_FILES: &str = "select count(pg_read_binary_file(name, 0, 1, true))
-    from pg_ls_dir('.', true, false) name, pg_stat_file(name, true) where not isdir and size > 0";
+const READ_SOURCE_FILES: &str = "with recursive entries (name) as (
+        select pg_ls_dir('.', true, false)
+        union all select name || '/' || child from entries, pg_stat_file(name, true), pg_ls_dir(
+            case when isdir and name <> all(string_to_array(':skipped', ' ')) then name end,
+            true, false) child
+    ) select count(pg_read_binary_file(name, 0, 1, true))
+    from entries, pg_stat_file(name, true) where not isdir and size > 0";
 
 /// The size of a WAL file in bytes, which is a power of two.
 #[derive(Clone, Copy)]
@@ -111,7 +116,8 @@ pub async fn rewind(
     shared_offset: u64,
 ) -> Result<SavedData> {
     await_source_checkpoint(server, remote).await?;
-    remote.query(server, READ_SOURCE_FILES).await.context("cannot read the primary's files")?;
+    let read_files = READ_SOURCE_FILES.replace(":skipped", site_files::SERVER_FOLDERS);
+    remote.query(server, &read_files).await.context("cannot read the primary's files")?;
     let sql = "select pg_last_wal_replay_lsn() - '0/0', (pg_control_init()).bytes_per_wal_segment,
         current_setting('config_file')";
     let row = server.connect().await?.row(sql).await?;

@@ -16,9 +16,9 @@ const SAVED_FOLDER: &str = "site-files";
 /// Ends a cycle of links.
 const MAX_PATHS: usize = 10_000;
 /// These must come from the primary, whatever the configuration names in them.
-const SERVER_FOLDERS: &str = "base global pg_commit_ts pg_dynshmem pg_logical pg_multixact \
-    pg_notify pg_replslot pg_serial pg_snapshots pg_stat pg_stat_tmp pg_subtrans pg_tblspc \
-    pg_twophase pg_wal pg_xact";
+pub(super) const SERVER_FOLDERS: &str = "base global pg_commit_ts pg_dynshmem pg_logical \
+    pg_multixact pg_notify pg_replslot pg_serial pg_snapshots pg_stat pg_stat_tmp pg_subtrans \
+    pg_tblspc pg_twophase pg_wal pg_xact";
 
 /// Lists the entries of `directory` that are or contain a named file, except for `*.conf`.
 ///
@@ -131,7 +131,7 @@ fn mirror(from: &Path, to: &Path) -> Result<()> {
         mirror_entries(&list_entries(from)?, to)?;
         fs::set_permissions(to, Permissions::from_mode(original.mode() | 0o700))?;
     } else if original.is_file() {
-        let content = fs::read(from)?;
+        let content = fs::read(from).context("make it readable, or move it elsewhere")?;
         AtomicWrite::durable().write(to, content)?;
         // The server accepts a key that its group can read only while root owns it.
         let has_same_owner = to.metadata()?.uid() == original.uid();

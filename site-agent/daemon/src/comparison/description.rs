@@ -19,6 +19,8 @@ const ENDPOINT_AGENTS: [(&str, &str, &str); 7] = [
     ("ocf:tierce:ospf", "prefix", "route"),
     ("ocf:tierce:dns", "hostname", "name"),
 ];
+/// Ends the key that only a disabled resource or endpoint has.
+pub(crate) const DISABLED_KEY_SUFFIX: &str = ".target-role";
 /// Stands for `[ticket.data]` in a CIB.
 const PRIMARY_AGENT: &str = "ocf:tierce:primary";
 
@@ -73,6 +75,7 @@ fn describe_service(ticket: &TicketConfig, cib: &[ResourceDefinition]) -> Settin
     endpoints.extend(ticket.addresses.iter().map(|address| ("address", address.ip.to_string())));
     endpoints.extend(ticket.routes().iter().map(|route| ("route", route.prefix().to_string())));
     endpoints.extend(ticket.dns.iter().map(|dns| ("name", dns.name.clone())));
+    let mut disabled_endpoints = Vec::new();
     let mut settings = Settings::new();
     let mut insert =
         |key: String, value| settings.insert(format!("ticket.{}.{key}", ticket.name), value);
@@ -84,16 +87,17 @@ fn describe_service(ticket: &TicketConfig, cib: &[ResourceDefinition]) -> Settin
     });
     for ResourceDefinition { id, agent, params, is_disabled } in in_file.chain(cib.iter().cloned())
     {
-        let endpoint = ENDPOINT_AGENTS.iter().find(|(name, ..)| *name == agent && !is_disabled);
+        let endpoint = ENDPOINT_AGENTS.iter().find(|(name, ..)| *name == agent);
         if let Some((values, kind)) =
             endpoint.and_then(|(_, p, kind)| params.get(*p).zip(Some(*kind)))
         {
             let values = values.split([' ', ',']).filter(|value| !value.is_empty());
-            endpoints.extend(values.map(|value| (kind, value.to_owned())));
+            let list = if is_disabled { &mut disabled_endpoints } else { &mut endpoints };
+            list.extend(values.map(|value| (kind, value.to_owned())));
             continue;
         }
         if is_disabled {
-            insert(format!("resource.{id}.target-role"), SettingValue::plain("Stopped"));
+            insert(format!("resource.{id}{DISABLED_KEY_SUFFIX}"), SettingValue::plain("Stopped"));
         }
         if agent == PRIMARY_AGENT {
             continue;
@@ -105,12 +109,19 @@ fn describe_service(ticket: &TicketConfig, cib: &[ResourceDefinition]) -> Settin
         }
         insert(format!("resource.{id}"), SettingValue::Plain(agent));
     }
-    for (kind, endpoint) in endpoints {
+    for entry in endpoints.iter().chain(&disabled_endpoints) {
+        let (kind, endpoint) = entry;
         let endpoint = match endpoint.parse::<std::net::IpAddr>() {
             Ok(ip) => ip.to_string(),
             Err(_) => endpoint.trim_end_matches('.').to_ascii_lowercase(),
         };
         insert(format!("{kind}.{endpoint}"), SettingValue::plain("present"));
+        if !endpoints.contains(entry) {
+            insert(
+                format!("{kind}.{endpoint}{DISABLED_KEY_SUFFIX}"),
+                SettingValue::plain("Stopped"),
+            );
+        }
     }
     if let Some(lend) = &ticket.lend {
         insert("lend.seats".to_owned(), SettingValue::Plain(lend.seats().to_string()));

@@ -16,6 +16,7 @@ use tierce_ticket::ids::MemberName;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+pub(crate) use self::description::DISABLED_KEY_SUFFIX;
 use self::description::{SettingValue, Settings, SiteDescription};
 use crate::limits::{DESCRIPTION_RESEND_INTERVAL, MAX_REPORTED_DIFFERENCES};
 use crate::shared::{AgentContext, SiteComparison};
@@ -145,6 +146,22 @@ mod tests {
         );
         let cib = resource_definitions_by_ticket(&Document::parse(&cib).unwrap());
         describe_site(&tierce_config::parse_toml(&file, "a".as_ref()).unwrap(), &cib)
+    }
+
+    #[test]
+    fn disabled_address_differs_in_target_role_only_if_both_sites_have_it() {
+        let enabled = "<primitive id='ip' class='ocf' provider='heartbeat' type='IPaddr2'>
+            <instance_attributes id='i'><nvpair id='a' name='ip' value='192.0.2.1'/>
+            </instance_attributes><meta_attributes id='m'>
+            <nvpair id='r' name='target-role' value='Started'/></meta_attributes></primitive>";
+        for (ip, expected) in [("192.0.2.1", true), ("192.0.2.2", false)] {
+            let descriptions = BTreeMap::from([
+                ("paris".parse().unwrap(), describe("", "", &enabled.replace("192.0.2.1", ip))),
+                ("rome".parse().unwrap(), describe("", "", &enabled.replace("Started", "Stopped"))),
+            ]);
+            let differences = compare_sites(&descriptions).differences;
+            assert_eq!(differences.iter().any(|d| d.key.ends_with(DISABLED_KEY_SUFFIX)), expected);
+        }
     }
 
     fn primitive(id: &str, agent: &str, name: &str, value: &str) -> String {

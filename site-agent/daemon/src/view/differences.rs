@@ -10,6 +10,7 @@ use tierce_ticket::ids::MemberName;
 use tierce_ticket::registry::Ticket;
 
 use super::AgentSnapshot;
+use crate::comparison::DISABLED_KEY_SUFFIX;
 use crate::limits::{MAX_DIFFERENCE_WARNINGS, MAX_REPORTED_DIFFERENCES};
 
 const MAX_DIFFERENCES_PER_SENTENCE: usize = 3;
@@ -128,6 +129,25 @@ impl AgentSnapshot {
                 && ticket.holder().is_none_or(|grant| difference.involves(grant.site.as_str()))
         };
         self.local.site_comparison.differences.iter().filter(is_relevant).cloned().collect()
+    }
+
+    /// Returns a finding if a resource is disabled at `to`, but not at the holder.
+    pub(super) fn disabled_resource_blocker(
+        &self,
+        ticket: &Ticket,
+        to: &MemberName,
+    ) -> Option<Finding> {
+        let is_set_at_target = |side: &DifferenceSide| {
+            side.site.as_deref() == Some(to.as_str()) && side.value.is_some()
+        };
+        let difference = self.service_differences(ticket, to).into_iter().find(|difference| {
+            difference.key.ends_with(DISABLED_KEY_SUFFIX)
+                && difference.sides.iter().any(is_set_at_target)
+        })?;
+        let text = format!("{to} could not run it: {difference}");
+        let remedy = remedy!("enable the resource at {to}, or add the key to accept-differences");
+        let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy);
+        Some(Finding { ticket: difference.ticket, ..finding })
     }
 
     /// The reasons stay at the site, because a finding enters the ledger.

@@ -276,7 +276,9 @@ impl AgentSnapshot {
         let (reason, remedy) = match (fault, self.unfit_nodes_finding(ticket, to)) {
             (None, Some(nodes)) => (nodes.text.clone(), remedy!("at {to}: {}", nodes.remedy)),
             (fault, _) => {
-                let reason = fault.or_else(|| self.no_resources_reason(ticket, to))?;
+                let Some(reason) = fault.or_else(|| self.no_resources_reason(ticket, to)) else {
+                    return self.disabled_resource_blocker(ticket, to);
+                };
                 (
                     reason,
                     self.standby_fault_finding(ticket, to)

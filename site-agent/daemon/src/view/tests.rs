@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tierce_api::control::{Health, ResourceView, RoutePeer, RouteView, TicketState, TicketView};
 use tierce_api::control::{PlanStepKind, ResourceState};
+use tierce_api::differences::{DifferenceKind, DifferenceSide, DifferenceView};
 use tierce_api::finding::Severity::{Critical, Degraded};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::Config;
@@ -616,6 +617,21 @@ fn plan_shows_steps_outage_undo_and_refusals() {
     );
     assert!(p.outage_ms >= 300, "the stop budget stands in: {p:?}");
     assert_eq!(p.undo, "tierce tickets move web --to paris");
+    for disabled_at in ["rome", "paris"] {
+        let differences = vec![DifferenceView {
+            kind: DifferenceKind::Service,
+            key: "ticket.web.resource.app.target-role".to_owned(),
+            ticket: Some("web".to_owned()),
+            sides: ["paris", "rome"].map(|site| DifferenceSide {
+                site: Some(site.to_owned()),
+                value: (site == disabled_at).then(|| "Stopped".to_owned()),
+            }),
+        }];
+        fixture.snapshot.local.site_comparison =
+            Arc::new(crate::shared::SiteComparison { sites: Vec::new(), differences });
+        let refusal = fixture.snapshot.plan_view(&ticket, Some(&member_name("rome"))).refusal;
+        assert_eq!(refusal.is_some(), disabled_at == "rome");
+    }
     let unfit = Finding::new(Degraded, Cause::StandbyUnfit, "no node", remedy!("add one"));
     fixture.record_site_report(
         "rome",

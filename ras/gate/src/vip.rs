@@ -112,6 +112,8 @@ pub struct AssignedAddress {
     pub prefix_len: u8,
     /// The address has no lifetime. That is never true of one that `VipManager` has set.
     pub is_permanent: bool,
+    /// The time until the address expires. It is 136 years for a permanent one.
+    lifetime: Duration,
     /// IPv4 only: an earlier address of the interface is in the same subnet.
     is_secondary: bool,
     /// IPv6 only: the kernel has found a duplicate, and does not use the address.
@@ -355,7 +357,7 @@ impl VipManager {
             let preferred_secs = if address.is_ipv6() { 0 } else { lifetime_secs };
             cache_info[..4].copy_from_slice(&preferred_secs.to_ne_bytes());
             cache_info[4..8].copy_from_slice(&lifetime_secs.to_ne_bytes());
-            out.put_attr(6, &cache_info); // IFA_CACHEINFO
+            out.put_attr(libc::IFA_CACHEINFO, &cache_info);
             // Only a subnet's primary IPv4 address brings its route. The service address is that
             // one whenever the host's own address comes later, as after a loss of carrier.
             let may_route_subnet = address.is_ipv4() && link.mac.is_some();
@@ -395,10 +397,31 @@ impl VipManager {
 ///
 /// Fails if the netlink socket cannot be opened or the dump fails.
 pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
+    addresses_matching(|address| address.is_permanent && !address.is_link_local)
+}
+
+/// Returns the addresses of this network namespace that expire within `limit`.
+///
+/// # Errors
+///
+/// Fails if the netlink socket cannot be opened or the dump fails.
+pub fn addresses_expiring_within(limit: Duration) -> Result<BTreeSet<IpAddr>, VipError> {
+    addresses_matching(|address| address.lifetime <= limit)
+}
+
+fn addresses_matching(
+    predicate: impl Fn(&AssignedAddress) -> bool,
+) -> Result<BTreeSet<IpAddr>, VipError> {
     let mut route =
         NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
-    let addresses = dump_addresses(&mut route)?.into_iter();
-    Ok(addresses.filter(|a| a.is_permanent && !a.is_link_local).map(|a| a.ip).collect())
+    Ok(dump_addresses(&mut route)?.into_iter().filter(predicate).map(|a| a.ip).collect())
+}
+
+fn parse_lifetime(attributes: &[u8]) -> Duration {
+    // The valid lifetime follows the preferred one in `struct ifa_cacheinfo`.
+    let cache_info = find_attr(attributes, libc::IFA_CACHEINFO);
+    let seconds = cache_info.and_then(|info| info.get(4..8)?.try_into().ok());
+    Duration::from_secs(seconds.map_or(u32::MAX, u32::from_ne_bytes).into())
 }
 
 fn dump_addresses(route: &mut NetlinkSocket) -> Result<Vec<AssignedAddress>, VipError> {
@@ -418,6 +441,7 @@ fn dump_addresses(route: &mut NetlinkSocket) -> Result<Vec<AssignedAddress>, Vip
                 ip,
                 prefix_len,
                 is_permanent: flags & IFA_F_PERMANENT != 0,
+                lifetime: parse_lifetime(attributes),
                 is_secondary: ip.is_ipv4() && flags & IFA_F_SECONDARY != 0,
                 has_failed_dad: flags & IFA_F_DADFAILED != 0,
                 is_link_local: scope == RT_SCOPE_LINK,

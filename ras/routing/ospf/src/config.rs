@@ -56,7 +56,7 @@ pub enum AnnounceMethod {
 #[derive(Debug, Clone)]
 pub struct OspfConfig {
     pub interface: String,
-    /// Defaults to the interface's first IPv4 address.
+    /// Defaults to the host's own IPv4 address on the interface.
     pub address: Option<Ipv4Addr>,
     /// Must be unique in the whole routing domain.
     pub router_id: Ipv4Addr,

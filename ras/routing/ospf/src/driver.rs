@@ -241,7 +241,7 @@ impl SpeakerTask {
         if self.speaker.interface_state() != InterfaceState::Attached
             || self.speaker.anomalies().iter().any(is_mismatch)
         {
-            socket.refresh_netmask(&self.config);
+            socket.refresh_address(&self.config);
         }
         let current = socket.link_info();
         (current != previous).then_some(current)

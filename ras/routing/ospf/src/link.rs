@@ -3,9 +3,11 @@
 //! The socket is bound to the interface. So it receives nothing from other links, and its packets
 //! are never routed. A full queue drops a packet, as any link may. The protocol retransmits it.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use nix::errno::Errno;
@@ -13,13 +15,17 @@ use nix::ifaddrs::getifaddrs;
 use nix::libc::{in_addr, in_pktinfo};
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrIn, getsockopt, sendmsg, sockopt};
 use socket2::{Domain, InterfaceIndexOrAddress, Protocol, Socket, Type};
+use tierce_gate::vip::addresses_expiring_within;
 use tokio::net::UdpSocket;
 
-use crate::config::OspfConfig;
+use crate::config::{NetworkKind, OspfConfig};
 use crate::error::OspfError;
 use crate::limits::{MAX_PACKET_BYTES, MIN_MTU};
 use crate::speaker;
 use crate::wire::ALL_SPF_ROUTERS;
+
+/// A service address lasts for one lease of its ticket. Those from DHCP usually last for hours.
+const MAX_SERVICE_ADDRESS_LIFETIME: Duration = Duration::from_mins(5);
 
 const IPPROTO_OSPF: i32 = 89;
 
@@ -34,8 +40,15 @@ pub(crate) struct OspfSocket {
     receive_buffer: Vec<u8>,
 }
 
-/// Returns the configured address with its netmask, or else the interface's first IPv4 address.
+/// Returns the configured address with its netmask, or else the host's own IPv4 address.
 pub(crate) fn find_interface_address(config: &OspfConfig) -> Result<Ipv4Net, OspfError> {
+    find_address_preferring(config, None)
+}
+
+fn find_address_preferring(
+    config: &OspfConfig,
+    current: Option<Ipv4Addr>,
+) -> Result<Ipv4Net, OspfError> {
     let interface_error =
         |reason: String| OspfError::Interface { name: config.interface.clone(), reason };
     let addresses = getifaddrs().map_err(|errno| interface_error(errno.desc().into()))?;
@@ -46,15 +59,38 @@ pub(crate) fn find_interface_address(config: &OspfConfig) -> Result<Ipv4Net, Osp
     if addresses.is_empty() {
         return Err(interface_error("there is no such interface".into()));
     }
-    let local = addresses.iter().find_map(|entry| {
+    let mut candidates = addresses.iter().filter_map(|entry| {
         let address = entry.address.as_ref()?.as_sockaddr_in()?.ip();
         let mask = entry.netmask.as_ref()?.as_sockaddr_in()?.ip();
         let wanted = config.address.is_none_or(|wanted| wanted == address);
         Ipv4Net::with_netmask(address, mask).ok().filter(|_| wanted)
     });
+    let local = if config.address.is_some() {
+        candidates.next()
+    } else {
+        let short_lived = addresses_expiring_within(MAX_SERVICE_ADDRESS_LIFETIME)
+            .map_err(|error| interface_error(error.to_string()))?;
+        select_host_address(candidates, &short_lived, config.network_kind, current)
+    };
     local.ok_or_else(|| match config.address {
         Some(address) => interface_error(format!("it does not have the address {address}")),
-        None => interface_error("it has no IPv4 address".into()),
+        None => interface_error("it has no IPv4 address of its own".into()),
+    })
+}
+
+/// After a loss of carrier, a service address may return before the host's own, so their order
+/// only breaks ties.
+fn select_host_address(
+    candidates: impl Iterator<Item = Ipv4Net>,
+    short_lived: &BTreeSet<IpAddr>,
+    kind: NetworkKind,
+    current: Option<Ipv4Addr>,
+) -> Option<Ipv4Net> {
+    let is_stable = |ip: Ipv4Addr| !short_lived.contains(&IpAddr::V4(ip));
+    candidates.filter(|net| net.prefix_len() < 32 || is_stable(net.addr())).min_by_key(|net| {
+        let ip = net.addr();
+        let lacks_subnet = kind == NetworkKind::Broadcast && net.prefix_len() == 32;
+        (ip.is_loopback(), lacks_subnet, ip.is_link_local(), !is_stable(ip), Some(ip) != current)
     })
 }
 
@@ -100,11 +136,9 @@ impl OspfSocket {
         }
     }
 
-    /// Keeps the known mask if the query fails. Other addresses of the interface are ignored,
-    /// because they may belong to a service.
-    pub(crate) fn refresh_netmask(&mut self, config: &OspfConfig) {
-        let pinned = OspfConfig { address: Some(self.link_info.address.addr()), ..config.clone() };
-        if let Ok(address) = find_interface_address(&pinned) {
+    /// Keeps the known address if the query fails.
+    pub(crate) fn refresh_address(&mut self, config: &OspfConfig) {
+        if let Ok(address) = find_address_preferring(config, Some(self.link_info.address.addr())) {
             self.link_info.address = address;
         }
     }
@@ -188,4 +222,25 @@ fn parse_ip_header(packet: &[u8]) -> Option<IpHeader> {
         destination: to,
         len: start,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_address_wins_over_earlier_service_address() {
+        let short_lived = BTreeSet::from([IpAddr::from([10, 0, 0, 100])]);
+        for (listed, expected) in [
+            ("10.0.0.100/32", None),
+            ("10.0.0.100/32 10.0.0.50/24", Some("10.0.0.50/24")),
+            ("10.0.0.100/24 10.0.0.1/24", Some("10.0.0.1/24")),
+            ("10.0.0.2/32 10.0.0.1/24", Some("10.0.0.1/24")),
+        ] {
+            let candidates = listed.split(' ').map(|net| net.parse::<Ipv4Net>().unwrap());
+            let chosen =
+                select_host_address(candidates, &short_lived, NetworkKind::Broadcast, None);
+            assert_eq!(chosen.map(|net| net.to_string()).as_deref(), expected);
+        }
+    }
 }

@@ -11,6 +11,11 @@ use crate::clock::Deadline;
 use crate::gate::ShutPolicy;
 
 const DIRECTORY_NAME: &str = "tierce-gate";
+/// Holds the runtime directory of each agent.
+const AGENTS_DIR: &str = "/run/tierce";
+const DEFAULT_RSCTMP: &str = "/run/resource-agents";
+/// Holds a link to each runtime directory with intents that is in neither of the usual places.
+const STORE_LINKS_DIR: &str = "/run/tierce/gates.d";
 const REPAIR_MARKER_SUFFIX: &str = ".repaired";
 /// The `open_until` of an address that was shut on purpose. Any other past deadline may lag behind
 /// the kernel's, so only this one lets a repair shut the address.
@@ -47,19 +52,35 @@ impl IntentStore {
         self.list_addresses("").filter_map(|address| Some((address, self.read(address)?))).collect()
     }
 
-    /// Returns true if this store, another agent's or that of Pacemaker's resources has an intent
-    /// for `address`. A store in any other place is not found.
+    /// Returns true if any store on this machine has an intent for `address`.
     pub(crate) fn is_claimed_on_machine(&self, address: IpAddr) -> bool {
         self.file_path(address, "").exists() || {
-            let agents = fs::read_dir("/run/tierce").into_iter().flatten().flatten();
-            let mut others =
-                agents.map(|e| e.path()).chain([PathBuf::from("/run/resource-agents")]);
+            let listings = [AGENTS_DIR, STORE_LINKS_DIR].into_iter().flat_map(fs::read_dir);
+            let dirs = listings.flatten().flatten().map(|entry| entry.path());
+            let mut others = dirs.chain([PathBuf::from(DEFAULT_RSCTMP)]);
             others.any(|dir| dir.join(DIRECTORY_NAME).join(address.to_string()).exists())
         }
     }
 
+    /// Lets other processes find this store, because they cannot know a custom `HA_RSCTMP`.
+    fn link_custom_directory(&self) -> io::Result<()> {
+        let mut dir = std::path::absolute(&self.directory)?;
+        dir.pop();
+        if dir == Path::new(DEFAULT_RSCTMP) || dir.parent() == Some(Path::new(AGENTS_DIR)) {
+            return Ok(());
+        }
+        let link = Path::new(STORE_LINKS_DIR).join(dir.to_string_lossy().replace('/', "%"));
+        if link.is_symlink() {
+            return Ok(());
+        }
+        fs::create_dir_all(STORE_LINKS_DIR)?;
+        std::os::unix::fs::symlink(dir, link)
+    }
+
     /// Returns whether the intent has changed.
     pub(crate) fn update(&self, address: IpAddr, change: impl Fn(&mut AddressIntent)) -> bool {
+        // Only a report needs the link, so a failure must not keep the gate from changing.
+        let _ = self.link_custom_directory();
         let previous = self.read(address);
         let mut intent = previous.unwrap_or_default();
         change(&mut intent);

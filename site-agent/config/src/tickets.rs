@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tierce_api::units::Span;
 use tierce_bgp::BgpError;
 use tierce_dns::{DnsError, format_client_delay};
+use tierce_executor::unit_names::normalize_unit_name;
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_routing::AnnounceError;
 use tierce_ticket::configuration::Role;
@@ -108,12 +109,7 @@ impl ConfigChecker {
         let mut listed = BTreeSet::new();
         for ticket in &config.tickets {
             for resource in &ticket.resources {
-                let name = match resource.agent.split_once(':') {
-                    Some(("systemd", name)) => name,
-                    Some(("lsb" | "service", name)) => name.strip_suffix(".sh").unwrap_or(name),
-                    _ => continue,
-                };
-                let unit = name.strip_suffix(".service").unwrap_or(name);
+                let Some(unit) = normalize_unit_name(&resource.agent) else { continue };
                 if !listed.insert(unit) {
                     let location = format!("[[ticket]] {}, resource {}", ticket.name, resource.id);
                     let message = format!("another resource already manages the service {unit}");

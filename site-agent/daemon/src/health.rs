@@ -13,6 +13,7 @@ use tierce_api::control::{ResourceState, RouteView};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::Config;
 use tierce_executor::AgentName;
+use tierce_executor::unit_names::resolve_unit_name;
 use tierce_gate::Gate;
 use tierce_gate::vip::VipManager;
 use tierce_handover::has_failed_start;
@@ -172,9 +173,12 @@ pub(crate) struct MissingPrerequisites {
     /// Not shown in the status output, because the OSPF route already reports its lost neighbours
     /// there.
     ospf_interface_problem: Option<String>,
+    /// No fault, because the interface may need no static routes.
+    pub(crate) route_loss_warning: Option<Finding>,
 }
 
-/// Returns one message for each missing resource agent or unusable interface on this machine.
+/// Returns one message for each missing resource agent or unusable interface on this machine, and
+/// for each unit that two resources share through an alias.
 pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
     let mut messages = Vec::new();
     for (ticket, m) in find_missing_prerequisites(config, VipManager::open().ok().as_mut()) {
@@ -182,6 +186,15 @@ pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
             .into_iter()
             .flatten();
         messages.extend(problems.map(|message| format!("{ticket}: {message}")));
+    }
+    // `Config::load` cannot check this, because an emergency stop must not wait for unit files.
+    let mut owners = BTreeMap::new();
+    for resource in config.tickets.iter().flat_map(|ticket| &ticket.resources) {
+        if let Some(unit) = resolve_unit_name(&resource.agent)
+            && let Some(other) = owners.insert(unit, &resource.id)
+        {
+            messages.push(format!("{other} and {} manage the same unit; keep one", resource.id));
+        }
     }
     messages.dedup();
     messages
@@ -246,11 +259,42 @@ pub(crate) fn find_missing_prerequisites(
                     resource_problem,
                     address_interface_problem: link,
                     ospf_interface_problem: ospf_link,
+                    route_loss_warning: None,
                 },
             );
         }
     }
+    for (ticket, warning) in
+        links.and_then(|vip| route_loss_warnings(config, vip)).unwrap_or_default()
+    {
+        by_ticket.entry(ticket).or_default().route_loss_warning = Some(warning);
+    }
     by_ticket
+}
+
+/// The kernel deletes an interface's IPv4 routes with its last IPv4 address. Returns a warning for
+/// each ticket whose address can be that one, or `None` if the addresses cannot be listed.
+fn route_loss_warnings(config: &Config, vip: &mut VipManager) -> Option<BTreeMap<String, Finding>> {
+    let services = || config.tickets.iter().flat_map(|t| t.addresses.iter().map(move |a| (t, a)));
+    let mut own = vip.list_addresses().ok()?;
+    own.retain(|a| a.ip.is_ipv4() && services().all(|(_, service)| service.ip != a.ip));
+    let mut warnings = BTreeMap::new();
+    for (ticket, address) in services() {
+        if let Some(name) = &address.interface
+            && address.ip.is_ipv4()
+            && let Ok(link) = vip.find_link(name)
+            && link.is_up()
+            && !own.iter().any(|a| a.is_on(link))
+        {
+            let text = format!(
+                "{name} has no IPv4 address of its own, so it loses its routes when {} stops",
+                ticket.name
+            );
+            let next = remedy!("configure one permanently; 127.0.0.2/32 with scope host is enough");
+            warnings.insert(ticket.name.clone(), Finding::site_fault(text, next));
+        }
+    }
+    Some(warnings)
 }
 
 #[cfg(test)]

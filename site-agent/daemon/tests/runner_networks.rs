@@ -311,6 +311,40 @@ fn first_address_of_a_running_ticket_is_renewed_and_ends_with_it() {
 }
 
 #[test]
+fn reload_tolerates_only_addresses_that_were_missing_before() {
+    if !has_root_and_programs(PROGRAMS) {
+        return;
+    }
+    let _router = Router::start();
+    run_shell("echo 1 >/proc/sys/net/ipv6/conf/eth1/disable_ipv6");
+    let mut tables = [
+        address_table("192.0.2.10", ""),
+        address_table("2001:db8:f::10", ""),
+        address_table("192.0.2.13", "").replace("eth1", "eth9"),
+    ];
+    let fixture = RunnerFixture::new("off", &web_ticket(&tables));
+    build_runtime().block_on(async {
+        let mut site = start_web(&fixture).await;
+        tables[0] = address_table("192.0.2.11", "");
+        reload(&fixture, &site, &tables).await;
+        assert!(has_address("192.0.2.11/32") && !has_address("192.0.2.10/32"));
+
+        reload(&fixture, &site, &tables[1..]).await;
+        wait_for_finding(&site, "keeps its old addresses").await;
+        assert!(has_address("192.0.2.11/32"), "the last working address stays");
+
+        reload(&fixture, &site, &tables[..2]).await;
+        assert!(!gate_rules().contains("192.0.2.13"));
+
+        tables[1] = address_table("2001:db8:f::11", "");
+        reload(&fixture, &site, &tables[..2]).await;
+        wait_for_finding(&site, "keeps its old addresses").await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
+    });
+}
+
+#[test]
 fn changed_address_is_restored_at_holder_and_named_at_standby() {
     if !has_root_and_programs(PROGRAMS) {
         return;

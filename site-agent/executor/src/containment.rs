@@ -45,7 +45,7 @@ pub enum UncontainedReason {
     /// The machine has no usable cgroup v2, or Tierce is not root.
     NoCgroups,
     StartedByPacemaker,
-    /// The resource was found running outside its cgroup.
+    /// The effects of the resource's start are unknown, or it runs outside its cgroup.
     Adopted,
     /// The kernel has refused the egress rule, so packets could leave after the lease.
     NoEgressRule,
@@ -133,7 +133,7 @@ impl fmt::Display for UncontainedReason {
             Self::Undeclared => "its script may have effects other than processes",
             Self::NoCgroups => "Tierce cannot use cgroup v2 on this machine",
             Self::StartedByPacemaker => "Pacemaker starts it",
-            Self::Adopted => "it was found running outside its cgroup",
+            Self::Adopted => "Tierce did not observe its start, or it runs outside its cgroup",
             Self::NoEgressRule => "the kernel cannot drop its packets after the lease",
             Self::PromotionOnly => "the ticket covers only its promotion",
             Self::FreezePolicy => "its loss policy is freeze",

@@ -174,6 +174,17 @@ impl Executor {
         ActionRecorder::load(&self.0.settings, resource).was_active
     }
 
+    /// Returns `true` if a monitor has failed only for lack of its script, and nothing shows that
+    /// the started resource has ended. Never true of Tierce's own agents.
+    pub fn is_running_without_script(&self, spec: &ResourceSpec, monitor: &Outcome) -> bool {
+        monitor.status == Status::NotInstalled
+            && monitor.exit_code.is_none()
+            && self.settings().agent_path(&spec.agent).is_some()
+            && !is_self_protected(&spec.agent)
+            && self.may_be_running(&spec.id)
+            && !RegistryMembership::new(self.settings(), spec).have_daemons_exited()
+    }
+
     pub fn record_store(&self) -> ResourceRecordStore {
         ResourceRecordStore::new(&self.0.settings)
     }
@@ -576,7 +587,12 @@ async fn run_script_in_cgroup(
         )
         .inspect_err(|error| tracing::warn!(reason = %error, "cannot record the running action"))
     });
-    process::run_command_until_cancelled(command, runner, map_exit_code, interrupted).await
+    let outcome =
+        process::run_command_until_cancelled(command, runner, map_exit_code, interrupted).await;
+    if needs_drain && outcome.output_left_open {
+        crate::output_drain::warn_if_drain_is_unavailable(spec.id.clone());
+    }
+    outcome
 }
 
 /// Returns settings and a context under which an init script runs directly, without systemd.

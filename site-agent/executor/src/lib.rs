@@ -33,6 +33,7 @@ pub mod limits;
 pub mod primary_stamp;
 pub mod protection;
 pub mod tag;
+pub mod unit_names;
 
 mod action_log;
 mod action_recorder;

@@ -93,6 +93,17 @@ impl<'a> RegistryMembership<'a> {
         leases.any(|lease| lease.stop_at <= boottime())
     }
 
+    /// Returns `true` if each of the resource's tickets has a published lease, even an expired one.
+    pub(crate) fn has_leases(self) -> bool {
+        self.load_registry_entry().is_some_and(|entry| {
+            entry.tickets.iter().all(|name| self.registry.ticket_dir(name).read_lease().is_some())
+        })
+    }
+
+    pub(crate) fn is_declared_contained(self) -> bool {
+        self.spec.declared_contained == Some(true)
+    }
+
     pub(crate) fn default_observation(self) -> ContainmentObservation {
         let is_unit = self.settings.agent_unit_name(&self.spec.agent).is_some();
         ContainmentObservation { is_unit, ..ContainmentObservation::default() }
@@ -253,7 +264,7 @@ impl<'a> RegistryMembership<'a> {
         }
         self.registry.withdraw(&self.spec.id)?;
         self.mark_start_finished();
-        let _ = fs::remove_file(self.daemon_pids_path()); // only contained scripts have one
+        let _ = fs::remove_file(self.daemon_pids_path()); // only scripts have one
         if !self.has_kill_proof() {
             self.save_observation(ContainmentObservation { escape, ..self.default_observation() });
         }
@@ -291,7 +302,7 @@ impl<'a> RegistryMembership<'a> {
         self.containment_evidence_path().with_file_name(format!("{}:starting", self.spec.id))
     }
 
-    /// Records the daemons of a contained script: the processes whose parent is outside `cgroup`.
+    /// Records the daemons of a script: the processes whose parent is outside `cgroup`.
     pub(crate) fn record_daemon_pids(self, cgroup: &Cgroup) {
         let processes = cgroup.list_pids().unwrap_or_default();
         let is_daemon = |pid: &&i32| parent_pid(**pid).is_some_and(|p| !processes.contains(&p));
@@ -312,7 +323,8 @@ impl<'a> RegistryMembership<'a> {
     /// the daemon outside the cgroup. A cgroup kill then proves the stop only together with a
     /// probe.
     pub(crate) fn require_probe_if_daemon_exited(self, cgroup: &Cgroup) -> Result<(), Error> {
-        if let Some(daemons) = self.load_daemon_pids()
+        if self.is_contained_script()
+            && let Some(daemons) = self.load_daemon_pids()
             && let Ok(processes) = cgroup.list_pids()
             && !processes.is_empty()
             && !daemons.iter().all(|pid| processes.contains(pid))
@@ -332,6 +344,13 @@ impl<'a> RegistryMembership<'a> {
             && settings
                 .agent_unit_name(agent)
                 .is_none_or(|unit| settings.wraps_init_script(agent, &unit))
+    }
+
+    /// Returns `true` if the start has left daemons, and their cgroup is now empty.
+    pub(crate) fn have_daemons_exited(self) -> bool {
+        let cgroup = self.load_registry_entry().and_then(|entry| entry.cgroup);
+        self.load_daemon_pids().is_some_and(|daemons| !daemons.is_empty())
+            && cgroup.is_some_and(|cgroup| matches!(cgroup.is_populated(), Ok(false)))
     }
 
     fn load_daemon_pids(self) -> Option<Vec<i32>> {

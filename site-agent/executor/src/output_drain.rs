@@ -8,6 +8,7 @@ use std::ffi::CStr;
 use std::io::{self, PipeReader};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
 use std::ptr;
 
@@ -43,6 +44,25 @@ pub(crate) fn attach_output_drain(command: &mut Command, trigger: PipeReader) {
     }
 }
 
+/// The forked drain cannot log its own failure. This does not wait, because a disk may be frozen.
+pub(crate) fn warn_if_drain_is_unavailable(resource: String) {
+    drop(tokio::task::spawn_blocking(move || {
+        if let Some(missing) = missing_prerequisite(Path::new("/")) {
+            tracing::warn!(
+                resource = resource.as_str(),
+                missing,
+                "cannot drain a daemon's output, so a write may kill it; redirect it in the script"
+            );
+        }
+    }));
+}
+
+fn missing_prerequisite(root: &Path) -> Option<&'static str> {
+    let exists = |path: &str| root.join(path.trim_start_matches('/')).exists();
+    let cat = if exists("/usr/bin/cat") { "/usr/bin/cat" } else { "/bin/cat" };
+    ["/proc/self/fd", "/bin/sh", cat].into_iter().find(|path| !exists(path))
+}
+
 /// Replaces the calling process. Returns only on failure.
 fn exec_drain(trigger: RawFd) {
     let argv = [c"sh".as_ptr(), c"-c".as_ptr(), SCRIPT.as_ptr(), ptr::null()];
@@ -57,5 +77,20 @@ fn exec_drain(trigger: RawFd) {
         if libc::dup2(trigger, 0) == 0 && libc::dup2(stdout, 1) == 1 && libc::dup2(stderr, 2) == 2 {
             libc::execve(c"/bin/sh".as_ptr(), argv.as_ptr(), env.as_ptr());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_missing_prerequisite_is_named() {
+        let root = tempfile::tempdir().unwrap();
+        for path in ["/proc/self/fd", "/bin/sh", "/bin/cat"] {
+            assert_eq!(missing_prerequisite(root.path()), Some(path));
+            std::fs::create_dir_all(root.path().join(path.trim_start_matches('/'))).unwrap();
+        }
+        assert_eq!(missing_prerequisite(root.path()), None);
     }
 }

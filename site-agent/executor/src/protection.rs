@@ -368,6 +368,13 @@ mod tests {
     }
 
     #[test]
+    fn adopted_resource_finding_names_an_unobserved_start() {
+        let assessment = auto_mode_assessment(Containment::Uncontained(UncontainedReason::Adopted));
+        let Finding { text, .. } = assessment.uncontained_finding().unwrap();
+        assert!(text.contains("did not observe its start"), "{text}");
+    }
+
+    #[test]
     fn runtime_loss_of_containment_warns_without_blocking_grants() {
         for reason in [
             UncontainedReason::NoCgroups,

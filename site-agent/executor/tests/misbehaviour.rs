@@ -160,7 +160,10 @@ async fn monitor_and_stop_wait_for_missing_script_of_started_resource() {
     assert!(node.executor.run(&spec, Action::Start, &context).await.is_ok());
     for action in [Action::Monitor, Action::Stop] {
         fs::rename(&path, &hidden).unwrap();
-        assert!(!node.executor.run(&spec, action, &brief).await.is_ok());
+        let failed = node.executor.run(&spec, action, &brief).await;
+        assert!(!failed.is_ok());
+        let is_excused = node.executor.is_running_without_script(&spec, &failed);
+        assert_eq!(is_excused, action == Action::Monitor);
         let restore = async {
             tokio::time::sleep(Duration::from_millis(150)).await;
             fs::rename(&hidden, &path).unwrap();

@@ -75,12 +75,19 @@ impl GateRepairer {
     /// Returns each shut address without a known owner, and the `nft` commands that would free it.
     ///
     /// A restored ruleset brings back the gates of retired addresses. A repair leaves them, because
-    /// they look the same as those of an owner whose intents are lost or kept elsewhere.
+    /// they look the same as those of an owner whose intents are lost.
     ///
     /// # Errors
     ///
-    /// Fails if no gate is installed, or if a netlink request fails.
+    /// Fails if a netlink request fails. It is no error if no gate is installed, or can be.
     pub fn find_unclaimed_gates(&mut self) -> Result<BTreeMap<IpAddr, Vec<String>>, GateError> {
+        match self.list_unclaimed_gates() {
+            Err(error) if means_no_gate(&error) => Ok(BTreeMap::new()),
+            result => result,
+        }
+    }
+
+    fn list_unclaimed_gates(&mut self) -> Result<BTreeMap<IpAddr, Vec<String>>, GateError> {
         let gate = match &mut self.gate {
             Some(gate) => gate,
             none => none.insert(Gate::connect_netlink(Some(self.intent_store.clone()))?),
@@ -103,8 +110,12 @@ impl GateRepairer {
             sets.extend(names.map(|set| (TableFamily::Inet, "inet", set)));
         }
         for (table, family, set) in sets {
-            // A kernel without ARP filtering lacks that table.
-            for (ip, _) in gate.list_elements(table, set).unwrap_or_default() {
+            let elements = match gate.list_elements(table, set) {
+                // A kernel without ARP filtering lacks that table.
+                Err(error) if means_no_gate(&error) => continue,
+                result => result?,
+            };
+            for (ip, _) in elements {
                 if let Some(commands) = unclaimed.get_mut(&ip) {
                     commands.push(format!("delete element {family} {TABLE_NAME} {set} {{ {ip} }}"));
                 }
@@ -112,6 +123,17 @@ impl GateRepairer {
         }
         Ok(unclaimed)
     }
+}
+
+/// A kernel that has netfilter's netlink socket, but not nf_tables, answers `EINVAL`.
+fn means_no_gate(error: &GateError) -> bool {
+    matches!(
+        error,
+        GateError::TableMissing
+            | GateError::NotPermitted
+            | GateError::Unsupported(_)
+            | GateError::Kernel { errno: Errno::EINVAL, .. }
+    )
 }
 
 #[derive(Default)]
@@ -350,6 +372,20 @@ mod tests {
         assert!(!run_nft("list ruleset").contains("192.0.2.213"));
         gate.guard_address(retired).unwrap();
         assert_eq!(gate.list_guarded_addresses().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn intent_in_a_custom_directory_claims_its_gate() {
+        let Some((directory, intents, mut gate)) = gate_with_open_address() else { return };
+        let standby = IpAddr::from([192, 0, 2, 214]);
+        gate.guard_address(standby).unwrap();
+        let mut other = GateRepairer::new(IntentStore::new(&directory.path().join("other")));
+        assert!(other.find_unclaimed_gates().unwrap().is_empty());
+        intents.remove(standby);
+        assert!(other.find_unclaimed_gates().unwrap().contains_key(&standby));
+        run_nft("flush ruleset");
+        assert!(other.find_unclaimed_gates().unwrap().is_empty(), "no table is no error");
+        assert!(!means_no_gate(&table_error_from_errno("read a set", Errno::ENOBUFS)));
     }
 
     /// Only a transaction that succeeds advances the generation.

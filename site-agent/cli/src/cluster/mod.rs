@@ -118,6 +118,9 @@ struct SetArgs {
     /// Run the resource only while this site holds this ticket. Set it at each site.
     #[arg(long)]
     ticket: Option<String>,
+    /// Replace the resource's ticket. Keep both tickets at one site until each site has this.
+    #[arg(long, conflicts_with_all = ["parameters", "maintenance", "no_ticket"])]
+    replace: bool,
     /// Let the resource run at every site at once, without a ticket.
     #[arg(long)]
     no_ticket: bool,
@@ -240,9 +243,17 @@ fn set_ticket_or_maintenance(
     match (args.resource.as_deref(), &args.maintenance, &args.ticket) {
         (Some(id), None, Some(ticket)) => {
             add::resolve_ticket(Some(ticket))?;
-            let question = format!("Stop {id} here whenever this site does not hold {ticket}?");
+            let question = if args.replace {
+                format!("Switch {id} to {ticket}? Each site needs this before either ticket moves.")
+            } else {
+                format!("Stop {id} here whenever this site does not hold {ticket}?")
+            };
             confirm::confirm_change(ctx, &escape_controls(&question))?;
-            apply_edit(CibEdit::SetTicketDependency(id, Some(ticket)))?;
+            if args.replace {
+                push::push_ticket_replacement(socket, id, ticket)?;
+            } else {
+                apply_edit(CibEdit::SetTicketDependency(id, Some(ticket)))?;
+            }
             Ok(format!("{id} depends on {ticket}"))
         }
         (Some(id), None, None) => {

@@ -120,6 +120,30 @@ pub(super) fn review_and_push(
     print_success(ctx, success_message)
 }
 
+/// Only a forced push may take a ticket from a resource, so this checks the other consequences.
+pub(super) fn push_ticket_replacement(
+    socket: &Path,
+    id: &str,
+    ticket: &str,
+) -> Result<(), Failure> {
+    let old = node::fetch_cib(socket)?;
+    let new = tierce_cluster::commands::replace_ticket(&old, id, ticket)
+        .map_err(|reason| node::refused_request_failure(&reason))?;
+    ensure_valid(None, &new)?;
+    let consequences =
+        preview_cib_change(socket, &new).map_err(|e| failure_from_control_error(&e))?;
+    reject_unforceable_consequences(&consequences)?;
+    let obstacle = consequences.iter().find(|c| {
+        c.blocks_unforced_push() && !matches!(c, Consequence::TicketDependencyLost { .. })
+    });
+    if let Some(obstacle) = obstacle {
+        return Err(node::refused_request_failure(obstacle));
+    }
+    call_node(socket, PushCib { cib: new.to_xml(), force: true })
+        .map_err(|e| failure_from_control_error(&e))?;
+    Ok(())
+}
+
 /// Fails if a resource could outlive its lease, or if the nodes would not carry out a part of the
 /// configuration. `--force` cannot override this.
 pub(crate) fn reject_unforceable_consequences(consequences: &[Consequence]) -> Result<(), Failure> {

@@ -17,6 +17,8 @@ use crate::xml::{Document, Element};
 pub struct AgentParameter {
     pub name: String,
     pub required: bool,
+    /// The agent declares that no two resources may share the value.
+    pub unique: bool,
     /// The deprecated name that this parameter replaces. Both names are accepted.
     pub obsoletes: Option<String>,
 }
@@ -28,6 +30,8 @@ pub struct InstalledAgents {
     pub names: BTreeSet<String>,
     /// Has entries only for the agents whose meta-data was queried.
     pub parameters_by_agent: BTreeMap<String, Vec<AgentParameter>>,
+    /// The unit behind each used agent, with aliases resolved and without `.service`.
+    pub unit_by_agent: BTreeMap<String, String>,
 }
 
 impl InstalledAgents {
@@ -59,7 +63,7 @@ impl InstalledAgents {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentCheckReport {
-    /// All of these have the severity `Warning`.
+    /// [`check_agents_and_parameters`] gives all of these the severity `Warning`.
     pub problems: Vec<Problem>,
     /// Agents that are not on this machine, and have no similar name to suggest.
     pub missing_agents: BTreeSet<String>,
@@ -97,7 +101,7 @@ pub fn configured_agents(doc: &Document) -> BTreeSet<String> {
     primitive_resources(doc, &ids).filter_map(|resource| resource.full_agent_name()).collect()
 }
 
-fn primitive_resources<'a>(
+pub(crate) fn primitive_resources<'a>(
     doc: &'a Document,
     ids: &IdIndex<'a>,
 ) -> impl Iterator<Item = Resource<'a>> {
@@ -227,12 +231,17 @@ mod tests {
     use super::*;
 
     fn sample_agents() -> InstalledAgents {
-        let parameter =
-            |name: &str, required| AgentParameter { name: name.into(), required, obsoletes: None };
+        let parameter = |name: &str, required| AgentParameter {
+            name: name.into(),
+            required,
+            unique: false,
+            obsoletes: None,
+        };
         let ip = vec![parameter("ip", true), parameter("cidr_netmask", false)];
         let newer = |name: &str, old: &str, required| AgentParameter {
             name: name.into(),
             required,
+            unique: false,
             obsoletes: Some(old.into()),
         };
         let fence = vec![
@@ -249,6 +258,7 @@ mod tests {
             "systemd:nginx",
         ];
         InstalledAgents {
+            unit_by_agent: BTreeMap::new(),
             names: names.map(str::to_owned).into(),
             parameters_by_agent: [("ocf:heartbeat:IPaddr2", ip), ("stonith:fence_x", fence)]
                 .map(|(name, parameters)| (name.to_owned(), parameters))

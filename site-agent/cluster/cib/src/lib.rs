@@ -25,6 +25,7 @@
 //! | [`order_cycles`] | finds cycles of orderings |
 //! | [`lint`] | finds invalid values that the schema accepts |
 //! | [`durations`] | finds the invalid durations that a change introduces |
+//! | [`duplicates`] | finds services that several resources manage |
 //! | [`agents`] | checks resources against the meta-data of their agents |
 //! | [`fencing`] | checks that there is a way to fence |
 //! | [`support`] | finds what Tierce's own nodes do not carry out |
@@ -37,6 +38,7 @@
 
 pub mod agents;
 pub mod canonical;
+pub mod duplicates;
 pub mod durations;
 pub mod fencing;
 mod format;

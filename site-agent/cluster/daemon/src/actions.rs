@@ -218,6 +218,20 @@ pub(crate) async fn run_operation(
         executor.record_store().remove(&spec.id, false);
         return build_operation_result(0, None, String::new(), outcome.duration);
     }
+    // A failure would cause a stop, which would fail too and get the node fenced.
+    if action == Action::Monitor
+        && !context.is_probe
+        && let Some(status) = degraded_status(operation.record.target_rc)
+        && executor.is_running_without_script(&spec, &outcome)
+    {
+        let reason = "its script is missing, so it is not monitored, and a stop can fence the node";
+        return build_operation_result(
+            status.ocf_code(),
+            None,
+            reason.to_owned(),
+            outcome.duration,
+        );
+    }
     let reload = metadata
         .as_ref()
         .filter(|_| !context.is_probe)
@@ -230,6 +244,15 @@ pub(crate) async fn run_operation(
         extra_attributes: attributes,
         exempt_from_fail_count: outcome.cancelled,
         ..result_from_outcome(&outcome)
+    }
+}
+
+/// Returns `None` for a monitor that does not expect a running resource.
+fn degraded_status(target_rc: i32) -> Option<Status> {
+    match Status::from_ocf_code(target_rc) {
+        Status::Ok => Some(Status::Degraded),
+        Status::RunningPromoted => Some(Status::DegradedPromoted),
+        _ => None,
     }
 }
 
@@ -361,5 +384,17 @@ pub(crate) fn build_operation_result(
         finished_at: now,
         extra_attributes: Vec::new(),
         exempt_from_fail_count: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn degraded_status_keeps_the_expected_role() {
+        for (target_rc, expected) in [(0, Some(190)), (8, Some(191)), (7, None)] {
+            assert_eq!(degraded_status(target_rc).map(Status::ocf_code), expected);
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tierce_cib::agents::{AgentParameter, InstalledAgents};
+use tierce_executor::unit_names::{SYSTEMD_UNIT_DIRS, resolve_unit_names};
 use tierce_executor::{AgentMetadata, ResourceSpec};
 use tierce_fencing::AgentDirs;
 use tierce_sys::process::{CaptureLimit, ProgramRunner};
@@ -16,13 +17,6 @@ use crate::actions::ActionExecutor;
 use crate::limits::{FENCE_AGENT_METADATA_TIMEOUT, MAX_FENCE_AGENT_METADATA_BYTES};
 use crate::settings::NodeSettings;
 
-const SYSTEMD_UNIT_DIRS: [&str; 5] = [
-    "/etc/systemd/system",
-    "/run/systemd/system",
-    "/run/systemd/generator",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-];
 const INIT_SCRIPT_DIR: &str = "/etc/init.d";
 
 /// Lists all installed agents, and fetches the parameters of those in `used`.
@@ -40,6 +34,7 @@ pub async fn discover_installed_agents(
         settings.fence_agent_dir.clone().unwrap_or_else(|| AgentDirs::default().fence_agents);
     let mut discovered = InstalledAgents {
         names: installed_agent_names(&ocf, &fence, used),
+        unit_by_agent: resolve_unit_names(used),
         ..InstalledAgents::default()
     };
     let used_names = used.intersection(&discovered.names).cloned().collect::<Vec<_>>();
@@ -60,6 +55,7 @@ pub async fn discover_installed_agents(
             let parameters = metadata.parameters.into_iter().map(|parameter| AgentParameter {
                 required: parameter.required
                     && parameter.default.is_none_or(|text| text.is_empty()),
+                unique: parameter.unique,
                 name: parameter.name,
                 obsoletes: parameter.obsoleted_name,
             });

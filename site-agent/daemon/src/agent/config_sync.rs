@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Agent;
-use super::config_loader::{find_unreachable_member, load_config};
+use super::config_loader::{find_duplicated_service, find_unreachable_member, load_config};
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
@@ -172,6 +172,7 @@ impl Agent {
         }
         let reasons = self.renew_while(Box::pin(find_unannounceable_routes(&old, &new))).await;
         refused.extend(reasons);
+        refused.extend(self.renew_while(Box::pin(find_duplicated_service(&old, &new))).await);
         if !refused.is_empty() {
             return Err(ReloadError::UnsupportedChanges(refused));
         }

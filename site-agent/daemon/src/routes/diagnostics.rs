@@ -13,7 +13,8 @@ use tierce_config::{AddressConfig, RouteConfig};
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_routing::{
-    Diagnostic, DiagnosticSubject, PreflightGrade, RouteDrift, RouteStatus, SessionState, preflight,
+    Diagnostic, DiagnosticSubject, Peer, PreflightGrade, RouteDrift, RouteStatus, SessionState,
+    preflight,
 };
 use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
@@ -104,7 +105,11 @@ pub fn check_gate_expiry() -> Check {
     }
 }
 
-pub(super) fn route_view(route: &RouteConfig, status: RouteStatus) -> RouteView {
+pub(super) fn route_view(route: &RouteConfig, mut status: RouteStatus) -> RouteView {
+    // A 2-Way neighbour is normal beside a full one. Without a full one, it must show as a fault.
+    if status.peers.iter().any(Peer::is_up) {
+        status.peers.retain(Peer::exchanges_routes);
+    }
     let peers = status.peers.into_iter().map(|peer| RoutePeer {
         up: peer.is_up(),
         metric: peer.advertised_metric,

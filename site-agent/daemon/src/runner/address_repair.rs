@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use tierce_api::finding::Finding;
 use tierce_gate::vip::{AssignedAddress, VipError, VipManager, permanent_addresses};
-use tierce_gate::{GateRepairer, IntentStore};
 use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 use tierce_remedy::remedy;
 use tierce_ticket::time::HolderTime;
@@ -26,9 +25,6 @@ const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
 /// A neighbour that misses an announcement, or a change of our MAC address, keeps its stale entry
 /// for up to hours. So renewals repeat the announcement.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
-const UNCLAIMED_GATE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Leaves room for the other findings of the site.
-const MAX_REPORTED_GATES: usize = 2;
 
 #[derive(Clone, Default)]
 struct HeldAddress {
@@ -44,22 +40,13 @@ struct AddressRecords {
     /// The addresses that Tierce sets, and that no gate would silence at a standby.
     ungated: BTreeSet<IpAddr>,
     restored: Vec<IpAddr>,
-    /// Their gates are in use even if their intents cannot be written.
-    gated: BTreeSet<IpAddr>,
-    gate_reader: Option<GateRepairer>,
-    next_gate_scan: HolderTime,
 }
 
 /// The runner and the refresher's thread record in it what they have set.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct AddressRepairTarget(Arc<Mutex<AddressRecords>>);
 
 impl AddressRepairTarget {
-    pub(super) fn new(intents: IntentStore) -> Self {
-        let gate_reader = Some(GateRepairer::new(intents));
-        Self(Arc::new(Mutex::new(AddressRecords { gate_reader, ..AddressRecords::default() })))
-    }
-
     fn records(&self) -> MutexGuard<'_, AddressRecords> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -76,35 +63,6 @@ impl AddressRepairTarget {
 
     pub(super) fn set_ungated_addresses(&self, ungated: BTreeSet<IpAddr>) {
         self.records().ungated = ungated;
-    }
-
-    pub(super) fn set_gated_addresses(&self, gated: BTreeSet<IpAddr>) {
-        self.records().gated = gated;
-    }
-
-    /// Waits for the kernel, so it must not hold the lock meanwhile.
-    fn report_unclaimed_gates(&self) -> Vec<Finding> {
-        let reader = self.records().gate_reader.take();
-        let Some(mut reader) = reader else { return Vec::new() };
-        let mut unclaimed = reader.find_unclaimed_gates().unwrap_or_default();
-        let mut records = self.records();
-        records.gate_reader = Some(reader);
-        unclaimed.retain(|ip, _| !records.gated.contains(ip));
-        if unclaimed.is_empty() {
-            records.next_gate_scan = clock::now() + UNCLAIMED_GATE_SCAN_INTERVAL;
-        }
-        drop(records);
-        let findings = unclaimed.into_iter().take(MAX_REPORTED_GATES).map(|(ip, commands)| {
-            let commands = commands.join("; ");
-            Finding::site_fault(
-                format!("a gate with no known owner blocks {ip}, probably from a saved ruleset"),
-                remedy!(
-                    "only if no ticket or resource uses {ip} any more, delete it from the saved \
-                     ruleset, then: nft '{commands}'"
-                ),
-            )
-        });
-        findings.collect()
     }
 }
 
@@ -136,12 +94,6 @@ impl RepairTarget for AddressRepairTarget {
                     ),
                 )
             }));
-        }
-        let next_gate_scan = self.records().next_gate_scan;
-        if clock::now() >= next_gate_scan {
-            let target = self.clone();
-            let scan = tokio::task::spawn_blocking(move || target.report_unclaimed_gates());
-            report.unrepaired_faults.extend(scan.await.unwrap_or_default());
         }
         report
     }

@@ -33,6 +33,10 @@ impl TicketSettings {
         (&self.addresses, &self.dns, &self.routes) == (&other.addresses, &other.dns, &other.routes)
     }
 
+    fn has_address_on_same_interface(&self, address: &AddressConfig) -> bool {
+        self.addresses.iter().any(|own| own.ip == address.ip && own.interface == address.interface)
+    }
+
     fn copy_endpoints_from(&mut self, other: &Self) {
         self.addresses.clone_from(&other.addresses);
         self.dns.clone_from(&other.dns);
@@ -52,14 +56,19 @@ impl ManagedTicket {
 }
 
 impl Endpoints {
-    /// Finds the mistakes in `new` before any address is set.
-    fn prepare_reloaded(&mut self, new: &TicketSettings) -> Result<(), EndpointError> {
+    /// Finds the mistakes that `new` adds to `current`, before any address is set.
+    fn prepare_reloaded(
+        &mut self,
+        current: &TicketSettings,
+        new: &TicketSettings,
+    ) -> Result<(), EndpointError> {
         // Preparing a route would reduce it to a standby's route for a moment.
         let without_routes = TicketSettings { routes: Vec::new(), ..new.clone() };
         if let Some(reason) = self.prepare_for_ticket(&without_routes) {
             return Err(EndpointError::Unavailable(reason));
         }
-        for name in new.addresses.iter().filter_map(|address| address.interface.as_ref()) {
+        let added = new.addresses.iter().filter(|a| !current.has_address_on_same_interface(a));
+        for name in added.filter_map(|address| address.interface.as_ref()) {
             self.vip_manager()?.find_link(name)?;
         }
         for route in &new.routes {
@@ -123,11 +132,16 @@ impl RunnerTask {
             };
             return self.log_and_record_warning(index, message);
         }
-        let prepared = self.endpoints.prepare_reloaded(&new);
+        let current = &self.tickets[index].settings;
+        let prepared = self.endpoints.prepare_reloaded(current, &new);
         let may_have_set_addresses = prepared.is_ok();
         let result = prepared.and_then(|()| self.endpoints.open(&new, term, Some(deadline)));
-        // A reload must not replace a working address with one that cannot be set.
-        let result = result.and_then(|skipped| skipped.map_or(Ok(()), Err));
+        // A reload must not replace a working address with one that cannot be set. An address
+        // that the ticket has already would be missing under the old settings too.
+        let result = result.and_then(|mut skipped| {
+            skipped.retain(|(address, _)| !current.has_address_on_same_interface(address));
+            skipped.pop().map_or(Ok(()), |(_, error)| Err(error))
+        });
         let mut retired = match result {
             Ok(()) => std::mem::replace(&mut self.tickets[index].settings, new),
             Err(_) => new,
@@ -138,7 +152,7 @@ impl RunnerTask {
         }
         // This undoes a failed attempt. Also, the kernel removes an IPv4 address together with the
         // first one of its subnet.
-        let prepared = self.endpoints.prepare_reloaded(kept);
+        let prepared = self.endpoints.prepare_reloaded(kept, kept);
         if let Err(reason) = prepared.and(self.endpoints.open(kept, term, Some(deadline))) {
             tracing::error!(ticket = kept.name, %reason, "cannot reopen the endpoints");
         }

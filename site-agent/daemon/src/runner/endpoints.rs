@@ -17,6 +17,7 @@ use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config};
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, AssignedAddress, Link, VipError, VipManager};
 use tierce_gate::{Deadline, Gate, GateError, IntentStore, ShutPolicy};
+use tierce_reconciler::Reconciler;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
@@ -93,7 +94,7 @@ impl Endpoints {
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
             address_refresher: None,
-            address_repair: AddressRepairTarget::new(IntentStore::new(&config.runtime_dir())),
+            address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
             connection_cleanup: ConnectionCleanupQueue::default(),
             route_announcers: RouteAnnouncers::new(config),
@@ -186,7 +187,7 @@ impl Endpoints {
         settings: &TicketSettings,
         term: Term,
         deadline: Option<HolderTime>,
-    ) -> Result<Option<EndpointError>, EndpointError> {
+    ) -> Result<Vec<(AddressConfig, EndpointError)>, EndpointError> {
         let mut skipped = Vec::new();
         for address in &settings.addresses {
             let deadline = if settings.lease_loss_action == LeaseLossAction::Freeze {
@@ -201,7 +202,7 @@ impl Endpoints {
                     error @ (VipError::Ipv6Disabled | VipError::NoInterface(_)),
                 )) if skipped.len() + 1 < settings.addresses.len() => {
                     tracing::warn!(ip = %address.ip, reason = %error, "cannot set the address");
-                    skipped.push(EndpointError::Address(error));
+                    skipped.push((address.clone(), EndpointError::Address(error)));
                 }
                 result => result?,
             }
@@ -212,7 +213,7 @@ impl Endpoints {
             self.route_announcers.announce(route, term)?;
         }
         tracing::debug!(ticket = %settings.name, %term, "routes announced");
-        Ok(skipped.pop())
+        Ok(skipped)
     }
 
     fn open_gate(
@@ -461,13 +462,14 @@ impl Endpoints {
     /// answer at a standby.
     pub(super) fn publish_gate_coverage<'a>(
         &self,
+        reconciler: &Reconciler,
         tickets: impl Iterator<Item = &'a TicketSettings>,
     ) {
         let has_gate = matches!(self.gate, LazyHandle::Ready(_));
         let addresses = tickets.flat_map(|t| t.addresses.iter().map(move |address| (t, address)));
         let addresses: Vec<_> = addresses.collect();
         let gated = addresses.iter().filter(|(t, a)| is_gated(t, a));
-        self.address_repair.set_gated_addresses(gated.map(|(_, address)| address.ip).collect());
+        reconciler.set_gated_addresses(gated.map(|(_, address)| address.ip).collect());
         let ungated = addresses
             .into_iter()
             .filter(|(t, a)| a.interface.is_some() && !(has_gate && is_gated(t, a)));

@@ -11,7 +11,8 @@
 //! | `readiness` | schedules handlers and combines their results (no I/O) |
 //! | `crash_loop` | detects cluster resources that fail after every restart (no I/O) |
 //! | `event_loop` | feeds commands, task results and time into the state machines |
-//! | `effects` | executes their effects: actions, endpoints and events |
+//! | `effects` | executes their effects: actions and endpoints |
+//! | `events` | logs starts and stops, and queues events for the agent |
 //! | `periodic` | timers, lease renewals, liveness probes, readiness reports and views |
 //! | `protection` | assesses what would terminate each resource if its stop failed |
 //! | `guard` | converts settings and ids for the link to the node guard (L2) |
@@ -42,6 +43,7 @@ mod effects;
 mod endpoint_reload;
 mod endpoints;
 mod event_loop;
+mod events;
 mod guard;
 mod kernel_lease;
 mod last_lease;

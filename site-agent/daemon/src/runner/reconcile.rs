@@ -8,11 +8,15 @@ use tierce_reconciler::{Reconciler, Repair, RepairSubject};
 use super::RunnerEvent;
 use super::event_loop::RunnerTask;
 use super::settings::ServiceComponent;
-use crate::backend::SiteBackend;
+use crate::backend::{AgentRole, SiteBackend};
 
 pub(super) fn build_reconciler(executor: &Executor, backend: &dyn SiteBackend) -> Reconciler {
     let mut reconciler = Reconciler::new(executor);
     backend.add_reconciler_targets(&mut reconciler);
+    // At a site of many nodes, each node reports its own gates.
+    if !matches!(backend.agent_role(), AgentRole::Elected(_)) {
+        reconciler.spawn_unclaimed_gate_scan(executor);
+    }
     reconciler
 }
 
@@ -31,7 +35,8 @@ impl RunnerTask {
             }
         }
         self.reconciler.set_managed_units(units);
-        self.endpoints.publish_gate_coverage(self.tickets.iter().map(|entry| &entry.settings));
+        let settings = self.tickets.iter().map(|entry| &entry.settings);
+        self.endpoints.publish_gate_coverage(&self.reconciler, settings);
     }
 
     pub(super) fn report_repairs(&mut self, mut repairs: Vec<Repair>) {

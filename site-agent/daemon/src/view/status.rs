@@ -39,6 +39,8 @@ impl AgentSnapshot {
         warnings.extend(member_state.awaits_previous_lease.then(describe_wait_after_boot));
         warnings.extend(self.unfinished_removal_warning());
         warnings.extend(crate::routes::bfd_warnings(tickets.iter().flat_map(|t| &t.routes)));
+        let prerequisites = self.local.missing_prerequisites.values();
+        warnings.extend(prerequisites.filter_map(|missing| missing.route_loss_warning.clone()));
         warnings.extend(super::differences::difference_warnings(&differences));
         let compared_sites = &self.local.site_comparison.sites;
         StatusView {

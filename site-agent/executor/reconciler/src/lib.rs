@@ -8,8 +8,11 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod protections;
+mod unclaimed_gates;
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tierce_api::finding::Finding;
@@ -19,6 +22,7 @@ use tokio::task::JoinSet;
 
 use protections::CgroupRepairTarget;
 pub use protections::{DropInRepairTarget, GateRepairTarget};
+use unclaimed_gates::UnclaimedGateScan;
 
 /// Leaves 600 ms for the repair itself, so that drift is repaired within one second.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(400);
@@ -49,8 +53,8 @@ pub struct Repair {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RepairSubject {
-    Gate(std::net::IpAddr),
-    Address(std::net::IpAddr),
+    Gate(IpAddr),
+    Address(IpAddr),
     /// Holds the DNS name.
     Name(String),
     /// A routing daemon had lost or changed the route for this prefix.
@@ -108,6 +112,7 @@ pub struct Reconciler {
     targets: Vec<RepairTargetStatus>,
     repair_counts: RepairCounts,
     managed_units: watch::Sender<Option<Vec<ManagedUnit>>>,
+    gated_addresses: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 impl Reconciler {
@@ -122,6 +127,7 @@ impl Reconciler {
             targets: Vec::new(),
             repair_counts: RepairCounts::new(),
             managed_units: units,
+            gated_addresses: watch::channel(BTreeSet::new()).0,
         };
         reconciler.spawn_repair_task(GateRepairTarget::new(&executor.settings().agent_state_dir));
         reconciler
@@ -154,6 +160,17 @@ impl Reconciler {
                 tokio::time::sleep(RECONCILE_INTERVAL).await;
             }
         });
+    }
+
+    /// Reports the gates that have no owner. One process on each machine should call this.
+    pub fn spawn_unclaimed_gate_scan(&mut self, executor: &Executor) {
+        let gated = self.gated_addresses.subscribe();
+        self.spawn_repair_task(UnclaimedGateScan::new(&executor.settings().agent_state_dir, gated));
+    }
+
+    /// The gates of `addresses` count as owned even if their intents cannot be written.
+    pub fn set_gated_addresses(&self, addresses: BTreeSet<IpAddr>) {
+        self.gated_addresses.send_replace(addresses);
     }
 
     /// The list must be complete, because a unit that is missing from it loses its drop-in.

@@ -145,6 +145,8 @@ impl RepairTarget for DropInRepairTarget {
                 remedy!(
                     "add the resource systemd:{mount}; if all sites may have it, mount it at boot"
                 )
+            } else if let UnitError::DefinitionUnknown(member) = &**error {
+                remedy!("systemctl unmask {member}")
             } else {
                 remedy!("systemctl cat {unit}")
             };

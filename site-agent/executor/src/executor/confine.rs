@@ -166,7 +166,8 @@ impl Executor {
         }
         if action == Action::Start
             && outcome.is_ok()
-            && membership.is_contained_script()
+            && (membership.is_contained_script()
+                || self.settings().agent_path(&spec.agent).is_some())
             && let Some(cgroup) = membership.load_registry_entry().and_then(|member| member.cgroup)
         {
             membership.record_daemon_pids(&cgroup);
@@ -379,6 +380,8 @@ impl Executor {
                     unit_cgroup.as_ref().and_then(|unit_cgroup| unit_cgroup.path().parent());
                 let slice = slice
                     .filter(|path| path.to_string_lossy().ends_with(&slice_name_suffix(&unit)));
+                // The unit counts as `Adopted` even inside its slice. A manual start takes no
+                // baseline, so the mounts, addresses and sessions that it adds are unknown.
                 let observation = membership.load_observation();
                 let member =
                     membership.build_registry_entry(&tickets, slice.map(Cgroup::new), observation);

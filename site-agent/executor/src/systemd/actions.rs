@@ -15,7 +15,7 @@ use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
 use super::unclean_stop::{UncleanStopMarker, restore_failed_state, stop_failure_target};
 use super::unit::{ExecCommand, Unit, mount_point};
-use super::{escape, mounts, permit, scopes, superblock};
+use super::{UnitError, escape, mounts, permit, scopes, superblock};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
 use crate::membership::RegistryMembership;
@@ -77,7 +77,14 @@ pub(super) async fn start_group(
         ));
     }
     if permit::path_required_by(root).is_some() {
-        Box::pin(superblock::track_free_devices(manager, group)).await?;
+        match Box::pin(superblock::track_free_devices(manager, group)).await {
+            Ok(()) => {}
+            Err(UnitError::Bus(error)) => return Err(*error),
+            Err(error) => {
+                let reason = format!("cannot track the unit's block device: {error}");
+                return Ok(Outcome::with_reason(Status::Error, reason));
+            }
+        }
     }
     let (mut sockets, mut others) = (Vec::new(), Vec::new());
     for unit in group.units() {
@@ -151,10 +158,11 @@ pub(super) async fn stop_group(
     }
     let (root, mut job) = (&group.root().name, "done".to_owned());
     for mut batch in group.stop_batches() {
-        // A masked unit waits for the return of its stop commands, but not beyond its lease.
+        // A masked unit waits for the return of its stop commands, but only under a lease.
         batch.retain(|unit| {
             cleanup.missing_commands_reason(unit).is_none()
-                || membership.is_lease_ending() && defer_stop_commands(&unit.name).is_ok()
+                || (membership.is_lease_ending() || !membership.has_leases())
+                    && defer_stop_commands(&unit.name).is_ok()
         });
         let jobs: Vec<_> = batch.iter().map(|unit| manager.stop_unit(&unit.name)).collect();
         for (result, unit) in join_all(jobs).await.into_iter().zip(batch) {
@@ -176,8 +184,7 @@ pub(super) async fn stop_group(
     }
     if has_stopped
         && let Some(reason) =
-            Box::pin(superblock::wait_for_release(manager, group, cleanup.root, wait_deadline))
-                .await?
+            Box::pin(superblock::wait_for_release(manager, group, cleanup, wait_deadline)).await?
     {
         return Ok(Outcome::with_reason(Status::Error, reason));
     }
@@ -395,7 +402,7 @@ pub(super) async fn monitor_group(
         _ => summary,
     };
     if let Some(reason) =
-        Box::pin(superblock::mounted_elsewhere_reason(manager, group, cleanup.root)).await?
+        Box::pin(superblock::mounted_elsewhere_reason(manager, group, cleanup)).await?
     {
         return Ok(Outcome::with_reason(Status::Error, reason));
     }

@@ -325,6 +325,12 @@ impl SystemdClient {
             let fault = UnitError::DropInOverridden(unit.name.clone());
             state.discovery_faults.insert(root.to_owned(), fault.into());
         }
+        if let Some(member) =
+            group.members.iter().find(|m| retained::has_unknown_definition(root, m))
+        {
+            let fault = UnitError::DefinitionUnknown(member.unit.name.clone());
+            state.discovery_faults.insert(root.to_owned(), fault.into());
+        }
         let needs_permit = match state.claims.get(root) {
             Some(previous) => previous.tickets != tickets && permit::path(root).exists(),
             // A running service that has just been put under a ticket needs a permit. Otherwise a

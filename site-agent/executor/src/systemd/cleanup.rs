@@ -19,7 +19,7 @@ use super::group::UnitGroup;
 use super::manager::ManagerProxy;
 use super::unclean_stop::stop_failure_target;
 use super::unit::{ExecCommand, Unit, hex_escape_unit_name, split_stem_and_type};
-use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
+use super::{UnitError, drop_in, permit, possibly_running_resources, retained, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::limits::{UNIT_POLL_INTERVAL, UNIT_RELOAD_GRACE_PERIOD};
 use crate::membership::RegistryMembership;
@@ -82,6 +82,31 @@ pub(super) fn defer_stop_commands(unit: &str) -> io::Result<()> {
     fs::write(cleanup_unit_path(unit), "")
 }
 
+fn has_deferred_stop_commands(unit: &str) -> bool {
+    fs::metadata(cleanup_unit_path(unit)).is_ok_and(|file| file.len() == 0)
+}
+
+/// Defers the stop commands of members with an unknown definition while they still run, because
+/// their end leaves no trace.
+pub(super) fn defer_unknown_stop_commands(
+    root: &str,
+    group: &UnitGroup,
+    is_declared_contained: bool,
+) -> io::Result<()> {
+    for member in &group.members {
+        let unit = &member.unit;
+        if unit.is_loaded() || is_declared_contained {
+            let is_steady = unit.active_state() == "active" && !unit.has_job();
+            if is_steady && has_deferred_stop_commands(&unit.name) {
+                let _ = fs::remove_file(cleanup_unit_path(&unit.name)); // the next action retries
+            }
+        } else if retained::has_unknown_definition(root, member) && !has_cleanup_unit(&unit.name) {
+            defer_stop_commands(&unit.name)?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn failed_stop_reason(unit: &str) -> String {
     format!(
         "a stop command of {unit} has failed; fix it, or stop the service by hand and type: \
@@ -133,7 +158,7 @@ impl PendingStopCommands<'_> {
                 } else {
                     write_cleanup_unit(&unit).await?;
                 }
-            } else if unit.active_state() == "active" {
+            } else if unit.active_state() == "active" && unit.is_loaded() {
                 // The unit has started again since, and systemd is about to run the commands.
                 let _ = permit::remove_if_exists(&cleanup_unit_path(&unit.name));
             }
@@ -216,8 +241,7 @@ impl PendingStopCommands<'_> {
     ) -> zbus::Result<Option<String>> {
         let (name, cleanup_unit, path) =
             (&unit.name, cleanup_unit_name(&unit.name), cleanup_unit_path(&unit.name));
-        let is_deferred = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
-        if is_deferred && has_unrepeatable_stop(unit) {
+        if has_deferred_stop_commands(name) && has_unrepeatable_stop(unit) {
             stop_failure_target(manager, unit).await?;
             return Ok(Some(format!(
                 "{name} has ended without its stop command, which needs $MAINPID; stop the \

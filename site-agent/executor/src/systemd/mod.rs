@@ -96,6 +96,9 @@ pub enum UnitError {
     /// `systemctl freeze` has paused this unit.
     #[error("{0} is frozen, so it does no work")]
     Frozen(String),
+    /// The unit runs, but Tierce has no copy of its file.
+    #[error("{0} runs but is masked or deleted, so its stop commands cannot run")]
+    DefinitionUnknown(String),
     /// The reload of systemd has failed.
     #[error("systemd has not loaded the drop-ins")]
     DropInsNotLoaded,
@@ -401,6 +404,20 @@ impl SystemdClient {
         if permit::path_required_by(group.root()).is_some() {
             retained::record_containment(unit, &group, containment);
         }
+        let membership = request.membership;
+        // A monitor must not fail a healthy service, and the next action tries again.
+        if settings.drop_in_dir().is_some()
+            && (has_ticket || membership.load_registry_entry().is_some())
+            && let Err(error) = cleanup::defer_unknown_stop_commands(
+                unit,
+                &group,
+                membership.is_declared_contained(),
+            )
+            && action == Action::Stop
+        {
+            let reason = format!("cannot record that {unit} needs its stop commands: {error}");
+            return Ok(Outcome::with_reason(Status::Error, reason));
+        }
         match action {
             Action::Start | Action::ValidateAll if retained::is_retained(group.root()) => {
                 Ok(retained::not_installed_outcome(unit))
@@ -414,8 +431,7 @@ impl SystemdClient {
                 actions::start_group(&manager, &group).await
             }
             Action::Stop => {
-                actions::stop_group(&manager, &group, cleanup, request.membership, wait_deadline)
-                    .await
+                actions::stop_group(&manager, &group, cleanup, membership, wait_deadline).await
             }
             Action::Monitor => {
                 // Save a baseline for a running unit that Tierce has not started. Without one, the
@@ -423,10 +439,8 @@ impl SystemdClient {
                 if group.root().is_active()
                     && permit::path_required_by(group.root()).is_some()
                     && !cleanup::baseline_path(unit).exists()
-                    && let Err(error) = cleanup::save_baseline_if_absent(
-                        unit,
-                        &run_blocking(HostSnapshot::capture).await,
-                    )
+                    && let Err(error) =
+                        Box::pin(adopt_group(&manager, settings, unit, &group)).await
                 {
                     tracing::warn!(
                         unit,
@@ -614,6 +628,22 @@ impl SystemdClient {
         })??;
         Ok(current.insert(ManagerProxy::new(&connection).await?).clone())
     }
+}
+
+/// Fails only if the baseline cannot be saved. The stop commands need it in any case.
+async fn adopt_group(
+    manager: &ManagerProxy,
+    settings: &Settings,
+    root: &str,
+    group: &UnitGroup,
+) -> Result<(), UnitError> {
+    // Pacemaker may share the device with a resource of which Tierce has no record.
+    if !settings.is_pacemaker_managed
+        && let Err(error) = superblock::track_adopted_devices(manager, group).await
+    {
+        tracing::warn!(unit = root, %error, "cannot track the unit's block device");
+    }
+    cleanup::save_baseline_if_absent(root, &run_blocking(HostSnapshot::capture).await)
 }
 
 fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {

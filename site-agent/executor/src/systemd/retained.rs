@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use tierce_sys::fs::AtomicWrite;
 
+use super::cleanup::baseline_path;
 use super::escape::find_escape_in_group;
 use super::group::{MemberRole, UnitGroup, UnitGroupMember};
 use super::unit::{Unit, hex_escape_unit_name};
@@ -40,6 +41,18 @@ fn saved_name(member: &UnitGroupMember) -> String {
         (MemberRole::Connection, Some((prefix, _))) => format!("{prefix}@.service"),
         _ => member.unit.name.clone(),
     }
+}
+
+/// Returns `true` if the member runs, but was masked or deleted before Tierce could retain it.
+/// Nothing then shows whether it has stop commands, further members or effects outside its cgroup.
+pub(super) fn has_unknown_definition(root: &str, member: &UnitGroupMember) -> bool {
+    let unit = &member.unit;
+    let is_known =
+        || baseline_path(root).exists() && saved_dir(root).join(saved_name(member)).exists();
+    matches!(unit.unit_type(), "service" | "target")
+        && unit.is_active()
+        && !unit.is_loaded()
+        && !is_known()
 }
 
 /// A contained group needs no stop commands, so its masks stay visible to package scripts. It keeps
@@ -125,6 +138,22 @@ fn save_unit_file(dir: &Path, name: &str, unit: &Unit) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn running_unit_without_file_or_copy_has_unknown_definition() {
+        for (name, load_state, active_state, expected) in [
+            ("unseen.service", "masked", "active", true),
+            ("unseen.service", "masked", "inactive", false),
+            ("unseen.service", "loaded", "active", false),
+            ("unseen.mount", "masked", "active", false),
+        ] {
+            let mut unit = Unit { name: name.to_owned(), ..Unit::default() };
+            unit.properties.load_state = load_state.into();
+            unit.properties.active_state = active_state.into();
+            let group = UnitGroup::from_root(unit);
+            assert_eq!(has_unknown_definition(name, &group.members[0]), expected);
+        }
+    }
 
     #[test]
     fn masked_or_deleted_unit_is_retained_until_restored_or_stopped() {

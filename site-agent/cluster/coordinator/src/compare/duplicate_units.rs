@@ -1,46 +1,17 @@
-//! Finds units and init scripts that several primitives manage. The scheduler places each primitive
-//! by itself, so such a service would run on two nodes, and one's stop would end the other.
+//! Refuses a second primitive for a unit or init script. Only names count here, because all nodes
+//! must reach the same verdict, whatever is installed on them.
 
-use std::collections::BTreeMap;
-
-use tierce_cib::ids::IdIndex;
-use tierce_cib::views::resources::Resource;
-use tierce_cib::xml::{Document, Element};
+use tierce_cib::agents::InstalledAgents;
+use tierce_cib::duplicates::find_new_duplicates;
+use tierce_cib::xml::Document;
 
 use super::Consequence;
 
-/// Compares counts instead of ids, so that existing duplicates can be renamed and removed.
 pub(super) fn find_newly_duplicated_units(live: &Document, new: &Document) -> Vec<Consequence> {
-    let before = primitives_by_unit(live);
-    primitives_by_unit(new)
+    find_new_duplicates(live, new, &InstalledAgents::default())
         .into_iter()
-        .filter(|(unit, ids)| ids.len() > before.get(unit).map_or(1, Vec::len))
-        .map(|(unit, ids)| Consequence::Unsupported {
-            message: format!(
-                "{} manage the same service {unit}, so it could run on several nodes at once",
-                ids.join(" and ")
-            ),
-            remedy: "keep one resource for it; use a clone to run it on several nodes".to_owned(),
-        })
+        .map(|problem| Consequence::Unsupported { message: problem.message, remedy: problem.hint })
         .collect()
-}
-
-fn primitives_by_unit(doc: &Document) -> BTreeMap<String, Vec<&str>> {
-    let ids = IdIndex::new(doc);
-    let mut primitives: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    let elements = doc.root().children_named("configuration").flat_map(Element::descendants);
-    for element in elements.filter(|e| e.name() == "primitive") {
-        let agent = Resource::from_element(element, &ids).and_then(|r| r.full_agent_name());
-        let name = match agent.as_deref().and_then(|agent| agent.split_once(':')) {
-            Some(("systemd", name)) => name,
-            // systemd drops this suffix when it generates a script's unit.
-            Some(("lsb" | "service", name)) => name.strip_suffix(".sh").unwrap_or(name),
-            _ => continue,
-        };
-        let unit = name.strip_suffix(".service").unwrap_or(name);
-        primitives.entry(unit.to_owned()).or_default().extend(element.id());
-    }
-    primitives
 }
 
 #[cfg(test)]

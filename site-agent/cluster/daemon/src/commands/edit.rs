@@ -145,7 +145,7 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
             };
             let rsc = rsc.id().unwrap_or(id).to_owned();
             let id = sanitize_xml_id(&format!("{rsc}-needs-{ticket}"));
-            refuse_second_ticket(doc, &rsc, ticket, &id, extra_attrs)?;
+            refuse_second_ticket(doc, &rsc, ticket)?;
             if configuration_elements(doc).all(|e| e.id() != Some(&id)) {
                 add_constraint(doc, "rsc_ticket", &id, &rsc, extra_attrs);
             }
@@ -171,41 +171,67 @@ fn find_other_ticket<'a>(doc: &'a Document, rsc: &str, ticket: &str) -> Option<&
 
 /// A resource with two tickets runs nowhere once they are at different sites. Replacing the ticket
 /// is no safe default either, because the other sites still use the old one.
-fn refuse_second_ticket(
-    doc: &Document,
-    rsc: &str,
-    ticket: &str,
-    constraint_id: &str,
-    extra_attrs: &[(&str, &str)],
-) -> Result<(), CommandError> {
+fn refuse_second_ticket(doc: &Document, rsc: &str, ticket: &str) -> Result<(), CommandError> {
     let Some(old) = find_other_ticket(doc, rsc, ticket) else { return Ok(()) };
-    let attrs: Vec<_> =
-        extra_attrs.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
-    let insert = format!(
-        "s|</constraints>|<rsc_ticket id=\"{constraint_id}\" rsc=\"{rsc}\" {}/>&|",
-        attrs.join(" ")
-    );
-    let mut detached = doc.clone();
-    remove_matching_config_elements(&mut detached, |e| {
-        e.name() == "rsc_ticket" && e.attr("rsc") == Some(rsc)
-    });
-    let show = Tierce::CibShow;
-    let replace = match find_other_ticket(&detached, rsc, ticket) {
-        Some(inherited) => format!(
-            "{show} >cib.xml, edit the constraints through which {rsc} inherits {inherited}, then"
-        ),
-        None => format!("{show} | sed '/<rsc_ticket .*rsc=\"{rsc}\"/d; {insert}' >cib.xml &&"),
-    };
     let reason = format!(
         "{rsc} already depends on ticket {old}; with {ticket} too, it would run nowhere while \
          they are at different sites"
     );
     Err(CommandError::Forbidden(Diagnosis::new(reason).with_remedy(remedy!(
-        "to replace {old}, keep both tickets at one site until each site has this change: \
-         {replace} {}; to need both: {show} | sed '{insert}' >cib.xml && {}",
-        Tierce::ClusterPushForce(&"cib.xml"),
-        Tierce::ClusterPush(&"cib.xml")
+        "keep both tickets at one site, and run at each site: {} --replace",
+        Tierce::ClusterSetTicket(&rsc, &ticket)
     ))))
+}
+
+/// Returns a CIB in which the constraints of the resource's group or clone name `ticket`. They keep
+/// their roles and loss policies.
+///
+/// # Errors
+///
+/// Fails if the resource does not exist, has no ticket, or inherits another one. Also fails if this
+/// site holds only one of the two tickets, because the resource would stop or run at two sites.
+pub fn replace_ticket(old: &Document, id: &str, ticket: &str) -> Result<Document, CommandError> {
+    let top = top_level_resource(old, id)?;
+    let is_granted = |name: &str| {
+        let mut states = old.root().descendants().filter(|e| e.name() == "ticket_state");
+        states.any(|e| e.id() == Some(name) && tierce_cib::values::is_true(e.attr("granted")))
+    };
+    let mut new = old.clone();
+    for constraint in configuration_elements(old).filter(|e| e.name() == "rsc_ticket") {
+        if let Some((rsc, previous)) = constraint.attr("rsc").zip(constraint.attr("ticket"))
+            && self_and_descendants(top).any(|e| e.id() == Some(rsc))
+        {
+            if is_granted(previous) != is_granted(ticket) {
+                let reason = format!("this site holds only one of {previous} and {ticket}");
+                let next = remedy!("bring both to one site first, with {}", Verb::TicketsMove);
+                return Err(CommandError::Forbidden(Diagnosis::new(reason).with_remedy(next)));
+            }
+            new.set_attr(constraint.node_id(), "ticket", ticket);
+            // `SetTicketDependency` recognises its constraint by this id.
+            let new_id = sanitize_xml_id(&format!("{rsc}-needs-{ticket}"));
+            if configuration_elements(&new).all(|e| e.id() != Some(new_id.as_str())) {
+                new.set_attr(constraint.node_id(), "id", &new_id);
+            }
+        }
+    }
+    let tickets: Vec<&str> = ticket_dependencies(&new)
+        .into_values()
+        .filter(|d| Some(d.top_level_id) == top.id())
+        .flat_map(|d| d.loss_effect_by_ticket.into_keys())
+        .collect();
+    let refusal = match tickets.iter().find(|name| **name != ticket) {
+        Some(other) => {
+            Diagnosis::new(format!("{id} inherits the ticket {other}")).with_remedy(remedy!(
+                "{} > cib.xml, edit the rsc_ticket for {other}, then {}",
+                Tierce::CibShow,
+                Tierce::ClusterPushForce(&"cib.xml")
+            ))
+        }
+        None if tickets.is_empty() => Diagnosis::new(format!("{id} has no ticket to replace"))
+            .with_remedy(remedy!("leave out --replace")),
+        None => return Ok(new),
+    };
+    Err(CommandError::Forbidden(refusal))
 }
 
 /// Adds the constraint that Pacemaker's `crm_resource --ban` adds. Returns false if it exists.
@@ -381,12 +407,12 @@ mod tests {
     }
 
     #[test]
-    fn second_ticket_is_refused_with_commands_for_both_intentions() {
+    fn second_ticket_is_refused_with_the_command_that_replaces_it() {
         let [old, new] = ["b", "d"].map(|name| CibEdit::SetTicketDependency("web", Some(name)));
         let unrelated = CibEdit::SetTicketDependency("db", Some("d"));
         xml_attribute_values_after_edits(&[old, old, unrelated]).unwrap();
         let error = format!("{:?}", xml_attribute_values_after_edits(&[old, new]).unwrap_err());
-        for part in ["on ticket b", "/d; ", "g-needs-d", "push --force cib.xml", "push cib.xml"] {
+        for part in ["on ticket b", "cluster set g --ticket d --replace"] {
             assert!(error.contains(part), "{error}");
         }
     }
@@ -413,5 +439,17 @@ mod tests {
             remaining.contains("n1") && !remaining.contains("n2") && !remaining.contains("bmc"),
             "{remaining}"
         );
+    }
+
+    #[test]
+    fn ticket_is_replaced_unless_the_site_holds_only_one_of_them() {
+        let status = "<status><tickets><ticket_state id='held' granted='true'/></tickets>";
+        let mut doc = Document::parse(SAMPLE_CIB.replace("<status>", status)).unwrap();
+        assert!(replace_ticket(&doc, "db", "new").is_err());
+        let mut expected = doc.clone();
+        apply_edit(&mut expected, CibEdit::SetTicketDependency("db", Some("new"))).unwrap();
+        apply_edit(&mut doc, CibEdit::SetTicketDependency("db", Some("old"))).unwrap();
+        assert_eq!(replace_ticket(&doc, "db", "new").unwrap().to_xml(), expected.to_xml());
+        assert!(replace_ticket(&doc, "db", "held").is_err());
     }
 }

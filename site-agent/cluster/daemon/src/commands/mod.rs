@@ -45,7 +45,7 @@ use crate::limits::MAX_PATCH_ATTEMPTS;
 use crate::request::NodeState;
 use crate::request::{GetCib, PatchCib, UpdateStatus};
 
-pub use edit::{CibEdit, MaintenanceScope, submit_edit};
+pub use edit::{CibEdit, MaintenanceScope, replace_ticket, submit_edit};
 pub use resource::{ban_from_last_failed_node, clean_up_resource};
 
 /// The environment variable in which resource agents, and the commands that they call, get the path

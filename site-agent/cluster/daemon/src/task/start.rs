@@ -88,6 +88,8 @@ impl NodeHandle {
         let lock_server =
             LockServerHandle::start(settings, settings.node_id()?, Arc::clone(&membership)).await;
         let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_CONTROL_REQUESTS);
+        let mut reconciler = tierce_reconciler::Reconciler::new(&action_executor.executor);
+        reconciler.spawn_unclaimed_gate_scan(&action_executor.executor);
         let task = NodeTask {
             alerts: AlertDispatcher::new(&settings.node, settings.node_id()?.0, node.cib()),
             node,
@@ -102,7 +104,7 @@ impl NodeHandle {
             membership,
             lock_server: lock_server.map_err(NodeRuntimeError::LockSocketBind)?,
             cib_writer: CibWriter::new(store),
-            reconciler: tierce_reconciler::Reconciler::new(&action_executor.executor),
+            reconciler,
             reconciler_units_stale: true,
             running_resources: RunningResources::from_records(
                 &action_executor.executor.record_store(),

@@ -18,6 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};
+use super::duplicate_units::duplicate_unit_findings;
 use super::{
     BackendError, SiteObservation, cib, current_moment, local_node_name, run_pacemaker_command,
     with_cib,
@@ -149,6 +150,8 @@ pub(super) async fn read_cluster_and_record_dependents(
                 .unzip();
         cluster_findings.extend(cib::takeover_findings(doc, &states, current_moment()?));
         dependents.update_from_cib(doc, &node, &stops, requested_at)?;
+        // This reads unit files, and the records for a stop must not wait for a disk.
+        cluster_findings.extend(duplicate_unit_findings(doc));
         Ok(SiteObservation {
             tickets: states,
             inventories: resource_inventories_by_ticket(doc, ClusterManager::Pacemaker),

@@ -1,0 +1,133 @@
+//! Finds services that several primitives manage. The scheduler places each primitive by itself, so
+//! such a service would run on two nodes, and one's stop would end the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::agents::{InstalledAgents, primitive_resources};
+use crate::ids::IdIndex;
+use crate::nvset::pairs_in_set;
+use crate::schema::Problem;
+use crate::views::resources::Resource;
+use crate::xml::{Document, Element};
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServiceIdentity<'a> {
+    /// A unit, or the full name of an OCF agent.
+    pub name: String,
+    parameters: BTreeSet<(&'a str, &'a str)>,
+}
+
+/// Returns the unit of an agent such as `lsb:web`, without `.service`. An OCF agent has none.
+pub fn normalize_unit_name(agent: &str) -> Option<&str> {
+    let name = match agent.split_once(':')? {
+        ("systemd", name) => name,
+        // systemd drops this suffix when it generates a script's unit.
+        ("lsb" | "service", name) => name.strip_suffix(".sh").unwrap_or(name),
+        _ => return None,
+    };
+    Some(name.strip_suffix(".service").unwrap_or(name))
+}
+
+/// All parameters count, because agents overstate `unique`: `Route` declares it of a destination,
+/// which two tables may share. Without a unique parameter, the id may tell two services apart.
+fn identify_service<'a>(
+    resource: &Resource<'a>,
+    ids: &IdIndex<'a>,
+    installed: &InstalledAgents,
+) -> Option<ServiceIdentity<'a>> {
+    let agent = resource.full_agent_name()?;
+    let mut parameters = BTreeSet::new();
+    if let Some(unit) = normalize_unit_name(&agent) {
+        let name = installed.unit_by_agent.get(&agent).map_or(unit, String::as_str).to_owned();
+        return Some(ServiceIdentity { name, parameters });
+    }
+    let known = installed.parameters_by_agent.get(&agent).filter(|_| agent.starts_with("ocf:"))?;
+    let inherited = std::iter::successors(resource.element.parent(), |e| e.parent())
+        .flat_map(|e| e.children_named("instance_attributes"));
+    for set in resource.attribute_sets("instance_attributes").chain(inherited) {
+        let set = ids.resolve_ref(set).filter(|set| set.child("rule").is_none())?;
+        parameters.extend(pairs_in_set(set, ids));
+    }
+    let has_unique =
+        known.iter().any(|p| p.unique && parameters.iter().any(|(name, _)| p.name == *name));
+    has_unique.then_some(ServiceIdentity { name: agent, parameters })
+}
+
+/// Groups the primitives' ids. Leaves out those whose service `installed` does not identify.
+pub fn primitives_by_service<'a>(
+    doc: &'a Document,
+    installed: &InstalledAgents,
+) -> BTreeMap<ServiceIdentity<'a>, Vec<&'a str>> {
+    let ids = IdIndex::new(doc);
+    let mut primitives: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for resource in primitive_resources(doc, &ids) {
+        if let Some(service) = identify_service(&resource, &ids, installed) {
+            primitives.entry(service).or_default().extend(resource.element.id());
+        }
+    }
+    primitives
+}
+
+/// Compares counts, so that existing duplicates can be renamed, edited and removed.
+pub fn find_new_duplicates<'a>(
+    old: &'a Document,
+    new: &'a Document,
+    installed: &InstalledAgents,
+) -> Vec<Problem> {
+    let before = primitives_by_service(old, installed);
+    let mut problems = Vec::new();
+    for (service, ids) in primitives_by_service(new, installed) {
+        let is_last = |e: &Element<'_>| e.name() == "primitive" && e.id() == ids.last().copied();
+        if ids.len() > before.get(&service).map_or(1, Vec::len)
+            && !before.values().any(|known| *known == ids)
+            && let Some(element) = new.root().descendants().find(is_last)
+        {
+            let message = format!(
+                "{} manage the same service {}, so it could run on several nodes at once",
+                ids.join(" and "),
+                service.name
+            );
+            let hint = "keep one resource for it; use a clone to run it on several nodes";
+            problems.push(Problem::new(element, message, hint.to_owned()));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agents::AgentParameter;
+
+    #[test]
+    fn added_aliases_and_identical_ocf_resources_are_duplicates() {
+        let ip = AgentParameter { name: "ip".into(), unique: true, ..AgentParameter::default() };
+        let installed = InstalledAgents {
+            parameters_by_agent: [("ocf:p:t".to_owned(), vec![ip])].into(),
+            unit_by_agent: [("systemd:mysql".to_owned(), "mariadb".to_owned())].into(),
+            ..InstalledAgents::default()
+        };
+        let unit = |name: &str| format!("class='systemd' type='{name}'>");
+        let ocf = |name: &str, value: u8| {
+            format!(
+                "class='ocf' provider='p' type='t'><instance_attributes>\
+                 <nvpair name='{name}' value='{value}'/></instance_attributes>"
+            )
+        };
+        let empty = Document::parse("<cib/>").unwrap();
+        for (first, second, expected) in [
+            (unit("mysql"), unit("mariadb"), 1),
+            (ocf("ip", 1), ocf("ip", 1), 1),
+            (ocf("ip", 1), ocf("ip", 2), 0),
+            (ocf("delay", 1), ocf("delay", 1), 0),
+        ] {
+            let doc = Document::parse(format!(
+                "<cib><configuration><resources><primitive id='a' {first}</primitive>\
+                 <primitive id='b' {second}</primitive></resources></configuration></cib>"
+            ))
+            .unwrap();
+            assert_eq!(find_new_duplicates(&empty, &doc, &installed).len(), expected, "{second}");
+            assert!(find_new_duplicates(&doc, &doc, &installed).is_empty());
+        }
+    }
+}

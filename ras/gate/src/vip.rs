@@ -51,7 +51,8 @@ const IFF_RUNNING: u32 = 0x40;
 /// Skips duplicate address detection: the ticket determines the owner, and the address must work
 /// immediately.
 const IFA_F_NODAD: u32 = 0x02;
-/// Keeps the kernel from adding a route for the service address's whole prefix.
+/// Keeps the kernel from adding a route for the service address's whole prefix. On `lo`, that
+/// route would capture the subnet. FRR 10 does not count an address with this flag as connected.
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 
 #[derive(Debug, Error)]
@@ -276,7 +277,26 @@ impl VipManager {
         .map_err(|errno| match errno {
             Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
             errno => errno_mapper("set the address")(errno),
-        })
+        })?;
+        if let (IpAddr::V6(address), 128) = (address, prefix_len) {
+            // The address works even if this fails, and the next renewal tries again.
+            let _ = self.delete_prefix_route(link, address);
+        }
+        Ok(())
+    }
+
+    /// Older kernels keep this route when an address with a lifetime goes, and on `lo` it never
+    /// expires. The host could then not reach the service at another site.
+    fn delete_prefix_route(&mut self, link: Link, address: Ipv6Addr) -> Result<(), Errno> {
+        let seq = self.route_socket.next_seq();
+        // `struct rtmsg`, which begins with `AF_INET6` and the prefix length.
+        let header = [10, 128, 0, 0, libc::RT_TABLE_MAIN, libc::RTPROT_KERNEL, 0, 0, 0, 0, 0, 0];
+        let out = &mut self.route_socket.request_buffer;
+        out.clear();
+        out.start_message(libc::RTM_DELROUTE, NLM_F_REQUEST | NLM_F_ACK, seq, &header);
+        out.put_attr(libc::RTA_DST, &address.octets());
+        out.put_attr(libc::RTA_OIF, &link.index.to_ne_bytes());
+        self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
     }
 
     /// Removes the address, but no other one of its subnet. Succeeds if it is already absent.
@@ -360,8 +380,11 @@ impl VipManager {
             out.put_attr(libc::IFA_CACHEINFO, &cache_info);
             // Only a subnet's primary IPv4 address brings its route. The service address is that
             // one whenever the host's own address comes later, as after a loss of carrier.
-            let may_route_subnet = address.is_ipv4() && link.mac.is_some();
-            let flags = if may_route_subnet { 0 } else { IFA_F_NODAD | IFA_F_NOPREFIXROUTE };
+            let flags = match address {
+                IpAddr::V4(_) if link.mac.is_some() || prefix_len == 32 => 0,
+                IpAddr::V6(_) if prefix_len == 128 => IFA_F_NODAD,
+                _ => IFA_F_NODAD | IFA_F_NOPREFIXROUTE,
+            };
             out.put_attr(8, &flags.to_ne_bytes()); // IFA_FLAGS
         }
         // rtnetlink has no batch envelope, so pass a sequence number that no pending request uses.
@@ -556,6 +579,29 @@ mod tests {
         assert!(ip.args("link add v0 mtu 1200 type veth".split(' ')).status().unwrap().success());
         let link = vip.find_link("v0").unwrap();
         vip.delete_address(link, address, 128).unwrap();
+    }
+
+    #[test]
+    fn only_subnets_have_noprefixroute_and_no_address_leaves_a_route() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let ip = |args: &str| {
+            let output = std::process::Command::new("ip").args(args.split(' ')).output().unwrap();
+            String::from_utf8(output.stdout).unwrap()
+        };
+        ip("link set lo up");
+        let mut vip = VipManager::open().unwrap();
+        let link = vip.find_link("lo").unwrap();
+        for (address, len) in
+            [("10.0.0.1", 32), ("10.1.0.1", 24), ("fd00::1", 128), ("fd01::1", 64)]
+        {
+            vip.add_address(link, address.parse().unwrap(), len, Duration::from_secs(50)).unwrap();
+            let shown = ip(&format!("address show to {address}"));
+            assert_eq!(shown.contains("noprefixroute"), matches!(len, 24 | 64), "{shown}");
+        }
+        assert_eq!(ip("-6 route show root fd00::/8"), "");
     }
 
     #[test]

@@ -67,7 +67,7 @@ pub enum DiagnosticSubject {
     Bfd,
     /// One aspect of a routing daemon.
     Daemon(PreflightCheck),
-    /// A repair of a routing daemon's route has not helped.
+    /// A repair of a routing daemon's route has not helped, or the OSPF speaker refuses a route.
     Drift(RouteDrift),
     /// A routing daemon may run, but has not told the state of its sessions.
     Query,
@@ -182,13 +182,19 @@ impl RouteStatus {
     pub(crate) fn from_ospf(speaker: &tierce_ospf::SpeakerStatus, prefix: IpNet) -> Self {
         let errors =
             speaker.link_error.iter().map(|error| Diagnostic::new(PreflightGrade::Bad, error));
-        let warnings =
-            speaker.anomalies.iter().map(|finding| Diagnostic::new(PreflightGrade::Weak, finding));
-        let mut diagnostics: Vec<_> = errors.chain(warnings).collect();
+        let route = require_ipv4(prefix).ok().and_then(|prefix| speaker.announcements.get(&prefix));
+        let anomalies = speaker.anomalies.iter().map(|anomaly| {
+            if route.is_none() && anomaly.prefix().map(IpNet::V4) == Some(prefix) {
+                let subject = DiagnosticSubject::Drift(RouteDrift::Missing);
+                Diagnostic { subject, ..Diagnostic::new(PreflightGrade::Bad, anomaly) }
+            } else {
+                Diagnostic::new(PreflightGrade::Weak, anomaly)
+            }
+        });
+        let mut diagnostics: Vec<_> = errors.chain(anomalies).collect();
         if speaker.neighbours.is_empty() && speaker.link_error.is_none() {
             diagnostics.push(Diagnostic::new(PreflightGrade::Bad, "no OSPF neighbour answers"));
         }
-        let route = require_ipv4(prefix).ok().and_then(|prefix| speaker.announcements.get(&prefix));
         let acknowledged = route.is_some_and(|route| route.flood_state == FloodState::Acknowledged);
         let peers = speaker.neighbours.iter().map(|(id, neighbour)| Peer {
             name: id.to_string(),

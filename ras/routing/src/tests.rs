@@ -98,3 +98,21 @@ fn daemon_route_is_built_only_if_protocol_can_express_it() {
         assert!(matches!(result, Err(AnnounceError::StandbyOrDrainNeedsBgp)));
     }
 }
+
+#[test]
+fn prefix_that_the_ospf_speaker_refuses_is_missing() {
+    let prefix: tierce_ospf::Ipv4Net = "192.0.2.0/24".parse().unwrap();
+    let speaker = tierce_ospf::SpeakerStatus {
+        interface_state: tierce_ospf::InterfaceState::Attached,
+        state_since: Instant::now().into_std(),
+        link_error: None,
+        neighbours: [].into(),
+        announcements: [].into(),
+        last_lost_neighbour: None,
+        anomalies: vec![tierce_ospf::Anomaly::TooManyPrefixes { prefix }],
+    };
+    let diagnose = |prefix| crate::RouteStatus::from_ospf(&speaker, prefix).diagnostics.remove(0);
+    let missing = crate::DiagnosticSubject::Drift(crate::RouteDrift::Missing);
+    assert_eq!(diagnose(IpNet::V4(prefix)).subject, missing);
+    assert_eq!(diagnose(service_prefix()).grade, PreflightGrade::Weak);
+}

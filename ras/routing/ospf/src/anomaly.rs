@@ -77,8 +77,7 @@ pub enum Anomaly {
         prefix: Ipv4Net,
     },
     /// `prefix` was not announced, because `conflicting_prefix` is already announced and has the
-    /// same network address. An external LSA uses that address as its id, so the two LSAs would
-    /// collide.
+    /// same LSA id. The speaker announces `prefix` once the other one is withdrawn.
     LsaIdConflict {
         prefix: Ipv4Net,
         conflicting_prefix: Ipv4Net,
@@ -179,7 +178,7 @@ impl fmt::Display for Anomaly {
             }
             Self::LsaIdConflict { prefix, conflicting_prefix: other } => write!(
                 f,
-                "{prefix} was not announced: {other} begins at the same address; use one of them"
+                "{prefix} was not announced: {other} has the same OSPF LSA id; use one of them"
             ),
         }
     }

@@ -28,6 +28,10 @@ pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(100);
 /// has dropped an LSA that came too early.
 pub const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(1_500);
 
+/// An exchange with the designated router counts as stalled after this many retransmissions in
+/// ExStart. They take longer than a router's usual retransmit interval of 5 s.
+pub const MAX_EXSTART_RETRANSMISSIONS: u8 = 5;
+
 /// Our LSAs get a fresh instance at this age (`LSRefreshTime`).
 pub const LS_REFRESH_TIME: Duration = Duration::from_mins(30);
 

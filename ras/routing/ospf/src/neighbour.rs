@@ -14,7 +14,7 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use crate::database::LsaDatabase;
-use crate::limits::{MAX_ADOPTED_LSAS, RETRANSMIT_INTERVAL};
+use crate::limits::{MAX_ADOPTED_LSAS, MAX_EXSTART_RETRANSMISSIONS, RETRANSMIT_INTERVAL};
 use crate::wire::lsa::{LSA_HEADER_LEN, LsaHeader, LsaKey};
 use crate::wire::{
     DD_INIT, DD_MASTER, DD_MORE, DatabaseDescription, Hello, PacketBody, max_body_len,
@@ -88,6 +88,8 @@ pub(crate) struct Neighbour {
     /// The final key of the most recent Link State Request.
     last_requested_key: Option<LsaKey>,
     retransmit_at: Option<Instant>,
+    /// Counts only while the neighbour claims to be DR. Before its election, it need not answer.
+    exstart_retransmissions: u8,
 }
 
 impl Neighbour {
@@ -112,6 +114,7 @@ impl Neighbour {
             request_list: BTreeSet::new(),
             last_requested_key: None,
             retransmit_at: None,
+            exstart_retransmissions: 0,
         }
     }
 
@@ -131,6 +134,7 @@ impl Neighbour {
     pub(crate) fn set_state(&mut self, now: Instant, state: NeighbourState) {
         if self.state != state {
             (self.state, self.state_since) = (state, now);
+            self.exstart_retransmissions = 0;
         }
     }
 
@@ -327,8 +331,24 @@ impl Neighbour {
         if self.state == NeighbourState::Loading {
             return self.request_missing_lsas(now, local);
         }
+        if self.state == NeighbourState::ExStart && self.dr == self.address {
+            self.exstart_retransmissions = self.exstart_retransmissions.saturating_add(1);
+        }
         self.retransmit_at = Some(now + RETRANSMIT_INTERVAL);
         self.repeat_description(local)
+    }
+
+    /// Returns the router id to list in the next hello, or `None` once if the exchange has stalled.
+    ///
+    /// After a graceful restart, FRR can become DR and still keep this host in 2-Way, where it
+    /// ignores descriptions. A hello without its id returns it to Init, from where it decides anew
+    /// whether to become adjacent (RFC 2328 section 10.3).
+    pub(crate) fn poll_hello_entry(&mut self) -> Option<Ipv4Addr> {
+        if self.exstart_retransmissions < MAX_EXSTART_RETRANSMISSIONS {
+            return Some(self.router_id);
+        }
+        self.exstart_retransmissions = 0;
+        None
     }
 
     /// Uses the current MTU, because the neighbour may have rejected the packet for the old one.

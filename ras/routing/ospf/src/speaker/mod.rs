@@ -172,6 +172,8 @@ pub struct Speaker {
     designated_routers: DesignatedRouters,
     database: LsaDatabase,
     prefix_states: BTreeMap<Ipv4Net, PrefixState>,
+    /// Announcements that wait until another prefix gives up their LSA id.
+    blocked_prefixes: BTreeMap<Ipv4Net, (OspfTerm, Metric)>,
     anomalies: Vec<Anomaly>,
     /// When the anomalies of each sender are dropped, unless it causes another one.
     anomaly_expiries: BTreeMap<Ipv4Addr, Instant>,
@@ -201,6 +203,7 @@ impl Speaker {
             neighbours: BTreeMap::new(),
             designated_routers: DesignatedRouters::default(),
             prefix_states: BTreeMap::new(),
+            blocked_prefixes: BTreeMap::new(),
             anomalies: Vec::new(),
             anomaly_expiries: BTreeMap::new(),
             next_hello_at: None,
@@ -234,6 +237,7 @@ impl Speaker {
             }
             Input::Withdraw { prefix } => self.withdraw(prefix),
             Input::Shutdown => {
+                self.blocked_prefixes.clear();
                 self.database.withdraw_all();
                 self.shutdown_deadline.get_or_insert(now + SHUTDOWN_TIMEOUT);
             }
@@ -332,10 +336,15 @@ impl Speaker {
         }
         if let AnnounceMethod::External { tag } = self.config.announce_method {
             let shares_lsa_id = |(other, route): (&Ipv4Net, &PrefixState)| {
-                route.metric.is_some() && *other != prefix && other.addr() == prefix.addr()
+                route.metric.is_some()
+                    && *other != prefix
+                    && lsa::external_id(*other) == lsa::external_id(prefix)
             };
             if let Some((other, _)) = self.prefix_states.iter().find(|route| shares_lsa_id(*route))
             {
+                if self.blocked_prefixes.get(&prefix).is_none_or(|(newest, _)| *newest <= term) {
+                    self.blocked_prefixes.insert(prefix, (term, metric));
+                }
                 return self
                     .report_anomaly(Anomaly::LsaIdConflict { prefix, conflicting_prefix: *other });
             }
@@ -351,19 +360,23 @@ impl Speaker {
     }
 
     fn withdraw(&mut self, prefix: Ipv4Net) {
+        self.blocked_prefixes.remove(&prefix);
         self.anomalies.retain(|anomaly| anomaly.prefix() != Some(prefix));
         let metric = self.prefix_states.get_mut(&prefix).and_then(|route| route.metric.take());
         if metric.is_some()
             && matches!(self.config.announce_method, AnnounceMethod::External { .. })
         {
             self.database.withdraw(&self.external_lsa_key(prefix));
+            for (blocked, (term, metric)) in std::mem::take(&mut self.blocked_prefixes) {
+                self.announce(blocked, term, metric);
+            }
         }
     }
 
     fn external_lsa_key(&self, prefix: Ipv4Net) -> LsaKey {
         LsaKey {
             ls_type: lsa::LS_TYPE_AS_EXTERNAL,
-            link_state_id: prefix.network(),
+            link_state_id: lsa::external_id(prefix),
             advertising_router: self.config.router_id,
         }
     }
@@ -428,8 +441,8 @@ impl Speaker {
     }
 
     fn send_hello(&mut self, now: Instant, link: LinkInfo) {
-        let neighbours =
-            if self.has_stopped { Vec::new() } else { self.neighbours.keys().copied().collect() };
+        let entries = self.neighbours.values_mut().filter_map(Neighbour::poll_hello_entry);
+        let neighbours = if self.has_stopped { Vec::new() } else { entries.collect() };
         let DesignatedRouters { dr, bdr } = self.designated_routers;
         let hello = Hello {
             mask: link.address.netmask(),

@@ -14,25 +14,41 @@ const FIRST_LSA_SEQUENCE: i32 = INITIAL_SEQUENCE + 1;
 const LOCAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 const PEER_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 
-/// A router at the other end of a point-to-point link.
+/// A router at the other end of the link.
 struct FakeRouter {
     database: BTreeMap<LsaKey, (Instant, Lsa<'static>)>,
     accepted_lsas: Vec<(Instant, Lsa<'static>)>,
     sends_acks: bool,
+    /// Overrides the DR in the router's hellos, and makes the router eligible.
+    declared_dr: Option<Ipv4Addr>,
+    /// Ignores descriptions until a hello omits the router.
+    is_stuck_in_two_way: bool,
     dd_sequence: u32,
 }
 
 impl FakeRouter {
     fn new() -> Self {
-        Self { database: BTreeMap::new(), accepted_lsas: vec![], sends_acks: true, dd_sequence: 0 }
+        Self {
+            database: BTreeMap::new(),
+            accepted_lsas: vec![],
+            sends_acks: true,
+            declared_dr: None,
+            is_stuck_in_two_way: false,
+            dd_sequence: 0,
+        }
     }
 
     fn handle_packet(&mut self, now: Instant, octets: &[u8]) -> Vec<PacketBody<'static>> {
         let header = PacketHeader::decode(octets).unwrap();
         match PacketBody::decode(&header, octets).unwrap() {
-            PacketBody::Hello(hello) => {
+            PacketBody::Hello(mut hello) => {
+                self.is_stuck_in_two_way &= hello.neighbours.contains(&PEER_ID);
+                if let Some(dr) = self.declared_dr {
+                    (hello.priority, hello.dr) = (1, dr);
+                }
                 vec![PacketBody::Hello(Hello { neighbours: vec![LOCAL_ID], ..hello })]
             }
+            PacketBody::Description(_) if self.is_stuck_in_two_way => vec![],
             PacketBody::Description(theirs) => self.handle_description(&theirs),
             PacketBody::Request(keys) => {
                 let lsas = keys.iter().map(|key| self.database[key].1.clone()).collect();
@@ -411,6 +427,45 @@ fn silent_neighbour_is_dropped_and_resynchronized_on_return() {
         (fixture.speaker.interface_state(), fixture.flood_state()),
         (InterfaceState::Attached, FloodState::Acknowledged)
     );
+}
+
+#[test]
+fn designated_router_stuck_in_two_way_is_reset() {
+    let mut fixture = Fixture::new(|config| config.network_kind = NetworkKind::Broadcast);
+    fixture.announce(5);
+    fixture.router.is_stuck_in_two_way = true;
+    fixture.router.declared_dr = Some(Ipv4Addr::UNSPECIFIED);
+    fixture.advance_time(seconds(40));
+    let state = fixture.speaker.neighbours()[&PEER_ID].state;
+    assert_eq!(state, NeighbourState::ExStart, "no reset before the election");
+    fixture.router.declared_dr = Some(PEER_ADDRESS);
+    fixture.advance_time(seconds(30));
+    assert_eq!(fixture.flood_state(), FloodState::Acknowledged);
+    fixture.router.is_stuck_in_two_way = true;
+    fixture.advance_time(seconds(40));
+    assert!(fixture.router.is_stuck_in_two_way, "every hello must list a Full neighbour");
+}
+
+#[test]
+fn prefix_replaces_one_with_another_mask() {
+    // The /32 has the LSA id of the old prefix.
+    for (new, conflicts) in [("192.0.2.0/23", 0), ("192.0.2.0/25", 0), ("192.0.2.127/32", 1)] {
+        let [old, new] = ["192.0.2.0/24", new].map(|text| text.parse::<Ipv4Net>().unwrap());
+        let mut fixture = Fixture::new(|_| {});
+        for prefix in [old, new] {
+            let input = Input::Announce { prefix, term: OspfTerm(5), metric: Metric(7) };
+            fixture.speaker.step(fixture.now, input);
+            fixture.advance_time(seconds(20));
+        }
+        assert_eq!(fixture.speaker.anomalies().len(), conflicts);
+        fixture.speaker.step(fixture.now, Input::Withdraw { prefix: old });
+        fixture.advance_time(seconds(1));
+        assert_eq!(fixture.speaker.anomalies(), []);
+        let key = fixture.speaker.external_lsa_key(new);
+        assert!(new.contains(&key.link_state_id));
+        assert!(fixture.router.database[&key].1.body().starts_with(&new.netmask().octets()));
+        assert_eq!(fixture.router.database.len(), 2, "the router-LSA and the new prefix");
+    }
 }
 
 #[test]

@@ -206,6 +206,14 @@ pub fn encode_router_body(flags: u8, links: &[RouterLink]) -> Vec<u8> {
     body
 }
 
+/// Returns the link state id of an external LSA, which may have host bits set (RFC 2328 section
+/// 12.1.4). Setting all but the highest one encodes the length, so only a /32 can share an id with
+/// another prefix. The default route must have the id 0.
+pub(crate) fn external_id(prefix: Ipv4Net) -> Ipv4Addr {
+    let host_bits = if prefix.prefix_len() == 0 { 0 } else { prefix.hostmask().to_bits() >> 1 };
+    prefix.network() | Ipv4Addr::from_bits(host_bits)
+}
+
 /// The body of an AS-external-LSA with a metric of type 2, which outweighs any path cost.
 pub fn encode_external_body(prefix: Ipv4Net, metric: Metric, tag: u32) -> Vec<u8> {
     let mut body = prefix.netmask().octets().to_vec();

@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 use redis::Cmd;
 use tierce_driver_api::tools::{blocking, is_same_file, run, wait_until, write_file};
 use tierce_driver_api::{
@@ -50,6 +52,8 @@ pub struct Valkey {
     helper: HelperClient,
     session: Mutex<Option<Session>>,
     is_password_stale: Cell<bool>,
+    /// In bytes, as of the last connection to another site's primary.
+    primary_max_memory: Cell<Option<u64>>,
 }
 
 impl Valkey {
@@ -135,6 +139,23 @@ impl Valkey {
         Ok(())
     }
 
+    async fn find_obstacle(&self, status: &ServerStatus) -> Result<Option<&'static str>> {
+        if let Some(text) = status.find_obstacle(self.primary_max_memory.get()) {
+            return Ok(Some(text));
+        }
+        if self.is_password_stale.get() {
+            return Ok(Some("the server refuses a new login; update the password-file"));
+        }
+        // The storage probe ignores permissions, because they are no reason to kill a server.
+        let record = self.record_path();
+        let is_denied = blocking(move || {
+            let mut folders = record.ancestors().skip(1).take(2);
+            Ok(folders.any(|folder| access(folder, AccessFlags::W_OK) == Err(Errno::EACCES)))
+        })
+        .await?;
+        Ok(is_denied.then_some("its data directory, or tierce/ in it, is not writable"))
+    }
+
     /// Fetches a snapshot as a replica would, which the client library cannot do.
     async fn download(&self, option: &str, target: &Path) -> Result<()> {
         let mut cli = Command::new(self.settings.program("cli"));
@@ -166,6 +187,7 @@ impl Driver for Valkey {
             helper,
             session: Mutex::default(),
             is_password_stale: Cell::new(false),
+            primary_max_memory: Cell::new(None),
         })
     }
 
@@ -174,8 +196,7 @@ impl Driver for Valkey {
         match self.query_local().await {
             Ok((_, status)) => {
                 observation = status.to_observation(self.read_record().await?.as_ref());
-                if self.is_password_stale.get() {
-                    let text = "the server refuses a new login; update the password-file";
+                if let Some(text) = self.find_obstacle(&status).await? {
                     observation.warnings.insert(WarningKind::Promotion, text.to_owned());
                 }
                 if let Err(error) = self.check_files().await {
@@ -229,6 +250,7 @@ impl Driver for Valkey {
             let path = self.settings.config_file.canonicalize()?;
             write_file(&path, restore_boot_rule(&config)).await?;
         }
+        self.refresh_primary_max_memory(&status).await;
         Ok(())
     }
 
@@ -287,6 +309,7 @@ impl Driver for Valkey {
         .await?;
         let record = format!("{} {system_id} {timeline}\n", status.run_id);
         write_file(&self.record_path(), record).await?;
+        self.primary_max_memory.set(None);
         let preparation = [
             command(KEEP_BACKLOG, &[]),
             command(BLOCK_WRITES, &["replica-read-only", "yes"]),
@@ -300,11 +323,14 @@ impl Driver for Valkey {
             download.context("it does not create a replication backlog")?;
         }
         let library = library_source(&TimelineMarker { system_id, timeline, fork }.encode());
-        // A server whose memory is full would refuse the function.
+        let stops_writes = if status.stops_writes_on_save_error { "yes" } else { "no" };
+        // A server with full memory or a failed snapshot would refuse the function.
         let promotion = [
             command("REPLICAOF NO ONE", &[]),
             command("CONFIG SET min-replicas-to-write 0 maxmemory 0", &[]),
+            command("CONFIG SET stop-writes-on-bgsave-error no", &[]),
             command("FUNCTION LOAD REPLACE", &[&library]),
+            command("CONFIG SET stop-writes-on-bgsave-error", &[stops_writes]),
             command("CONFIG SET maxmemory", &[&status.max_memory.to_string()]),
         ];
         session.send(&promotion).await

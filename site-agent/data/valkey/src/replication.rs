@@ -78,7 +78,22 @@ impl Valkey {
         let (CopyRole::Primary, Some(marker)) = (status.role, status.marker) else {
             bail!("the server at {} is not a primary", peer.name)
         };
+        self.primary_max_memory.set(Some(status.max_memory));
         Ok(Primary { peer, session, marker, full_sync_count: status.full_sync_count })
+    }
+
+    fn streaming_upstream(&self, status: &ServerStatus) -> Option<Peer> {
+        let name = status.upstream.clone().filter(|_| status.is_streaming)?;
+        Some(Peer { address: self.spec.addresses.get(&name)?.clone(), name })
+    }
+
+    /// Keeps the last value if the primary does not answer, as a busy one may not.
+    pub(crate) async fn refresh_primary_max_memory(&self, status: &ServerStatus) {
+        if status.max_memory != 0
+            && let Some(upstream) = self.streaming_upstream(status)
+        {
+            let _ = self.connect_to_primary(&upstream).await;
+        }
     }
 
     /// A replica reconnects by itself, and discards its data if the primary has other data. So it
@@ -211,10 +226,7 @@ impl Valkey {
             return self.start().await;
         }
         let (session, status) = self.query_standby().await?;
-        let upstream = status
-            .upstream
-            .filter(|_| status.is_streaming)
-            .and_then(|name| Some(Peer { address: self.spec.addresses.get(&name)?.clone(), name }));
+        let upstream = self.streaming_upstream(&status);
         ensure!(
             upstream.is_some() || !status.has_aof,
             "it would lose its offset, because it has an AOF; restart it while it follows a primary"

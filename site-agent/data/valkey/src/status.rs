@@ -108,7 +108,12 @@ pub(crate) struct ServerStatus {
     pub is_preparing_snapshot: bool,
     pub full_sync_count: u64,
     pub max_memory: u64,
+    /// The bytes that a primary compares with `max_memory`.
+    counted_memory: u64,
     pub dataset_bytes: u64,
+    pub stops_writes_on_save_error: bool,
+    /// A primary then answers each write with `MISCONF`, and a standby crashes at the next one.
+    has_blocking_save_error: bool,
     /// `min-replicas-to-write` refuses all writes, even in the role of a primary.
     pub is_write_blocked: bool,
     pub keeps_backlog: bool,
@@ -119,8 +124,8 @@ pub(crate) struct ServerStatus {
 
 impl ServerStatus {
     /// The parameters that `parse` expects in `config`.
-    pub(crate) const PARAMETERS: &str =
-        "masteruser min-replicas-to-write min-replicas-max-lag repl-backlog-ttl";
+    pub(crate) const PARAMETERS: &str = "masteruser min-replicas-to-write min-replicas-max-lag \
+        repl-backlog-ttl save stop-writes-on-bgsave-error";
 
     pub(crate) fn parse(
         info: &str,
@@ -150,6 +155,11 @@ impl ServerStatus {
         } else {
             text("number_of_libraries").is_empty().then_some("Redis must be version 7 or later")
         };
+        let stops_writes_on_save_error = parameter("stop-writes-on-bgsave-error") == "yes";
+        let has_snapshot_error =
+            !parameter("save").is_empty() && text("rdb_last_bgsave_status") == "err";
+        let has_aof_error = text("aof_enabled") == "1" && text("aof_last_write_status") == "err";
+        let exempt_memory = number("mem_not_counted_for_evict").unwrap_or(0);
         Ok(Self {
             role: role.with_context(|| invalid("role"))?,
             run_id: id("run_id")?,
@@ -167,7 +177,11 @@ impl ServerStatus {
             is_preparing_snapshot: info.contains("state=wait_bgsave"),
             full_sync_count: number("sync_full")?,
             max_memory: number("maxmemory")?,
+            counted_memory: number("used_memory").unwrap_or(0).saturating_sub(exempt_memory),
             dataset_bytes: number("used_memory_dataset").unwrap_or(0),
+            stops_writes_on_save_error,
+            has_blocking_save_error: has_aof_error
+                || (has_snapshot_error && stops_writes_on_save_error),
             is_write_blocked: parameter("min-replicas-to-write") == "999"
                 && parameter("min-replicas-max-lag") != "0",
             keeps_backlog: parameter("repl-backlog-ttl") == "0",
@@ -202,6 +216,19 @@ impl ServerStatus {
         };
         let offset = if timeline == 0 { 0 } else { self.offset };
         (system_id.unwrap_or(&self.replication_id).clone(), Position { timeline, offset })
+    }
+
+    /// Says why the server is unfit as a primary. `primary_limit` is the `maxmemory` of its primary
+    /// in bytes, if that is known.
+    pub(crate) fn find_obstacle(&self, primary_limit: Option<u64>) -> Option<&'static str> {
+        if self.has_blocking_save_error {
+            return Some("it refuses all writes (MISCONF), because it cannot save; see its log");
+        }
+        // A standby ignores its limit, so that of a full cache is often a little above it.
+        let is_too_small = self.role == CopyRole::Standby
+            && (1..self.counted_memory).contains(&self.max_memory)
+            && primary_limit.is_some_and(|limit| limit == 0 || limit > self.max_memory);
+        is_too_small.then_some("as a primary it would evict keys or refuse writes; raise maxmemory")
     }
 
     pub(crate) fn to_observation(&self, record: Option<&PrimaryRecord>) -> StoreObservation {

@@ -68,6 +68,45 @@ fn lag_is_that_of_the_slowest_responsive_replica() {
 }
 
 #[test]
+fn standby_is_too_small_only_below_its_data_and_its_primary() {
+    for (changes, primary_limit, expected) in [
+        ("maxmemory:10", Some(100), true),
+        ("maxmemory:10", Some(0), true),
+        ("maxmemory:10", Some(10), false),
+        ("maxmemory:10", None, false),
+        ("maxmemory:0", Some(100), false),
+        ("maxmemory:50", Some(100), false),
+        ("maxmemory:10 mem_not_counted_for_evict:25", Some(100), false),
+        ("maxmemory:10 role:master", Some(100), false),
+    ] {
+        let info = format!("{INFO} used_memory:30 {changes}").replace(' ', "\r\n");
+        let status = ServerStatus::parse(&info, MARKER, &BTreeMap::new()).unwrap();
+        assert_eq!(status.find_obstacle(primary_limit).is_some(), expected, "{changes}");
+    }
+}
+
+#[test]
+fn failed_save_is_an_obstacle_only_if_it_stops_writes() {
+    for (changes, save, stops_writes, expected) in [
+        ("rdb_last_bgsave_status:ok", "60 1", "yes", false),
+        ("rdb_last_bgsave_status:err", "60 1", "yes", true),
+        ("rdb_last_bgsave_status:err role:master", "60 1", "yes", true),
+        ("rdb_last_bgsave_status:err", "", "yes", false),
+        ("rdb_last_bgsave_status:err", "60 1", "no", false),
+        ("aof_last_write_status:err aof_enabled:1", "", "no", true),
+        ("aof_last_write_status:err aof_enabled:0", "", "no", false),
+    ] {
+        let info = format!("{INFO} {changes}").replace(' ', "\r\n");
+        let config = BTreeMap::from([
+            ("save".to_owned(), save.to_owned()),
+            ("stop-writes-on-bgsave-error".to_owned(), stops_writes.to_owned()),
+        ]);
+        let status = ServerStatus::parse(&info, MARKER, &config).unwrap();
+        assert_eq!(status.find_obstacle(None).is_some(), expected, "{changes} {config:?}");
+    }
+}
+
+#[test]
 fn copy_beyond_the_fork_may_not_follow() {
     let marker = TimelineMarker::parse(MARKER).unwrap();
     for (timeline, offset, expected) in

@@ -32,7 +32,16 @@ enum Priority {
     Preparation,
     Ordinary,
     PlannedDemotion,
+    /// Releases the commits that a planned demotion waits for. That demotion then begins again.
+    StandbyRemoval,
     EmergencyDemotion,
+}
+
+impl Priority {
+    fn cancels(self, other: Self) -> bool {
+        // Unlike a demotion, an ordinary action would not begin again.
+        self > other && (self, other) != (Self::StandbyRemoval, Self::Ordinary)
+    }
 }
 
 struct ActionQueue {
@@ -49,7 +58,8 @@ impl ActionQueue {
     async fn run<T>(&self, priority: Priority, action: impl Future<Output = T>) -> Option<T> {
         let _ = self.arrivals.send(priority);
         let mut arrivals = self.arrivals.subscribe();
-        let preempted = async { while arrivals.recv().await.is_ok_and(|new| new <= priority) {} };
+        let preempted =
+            async { while arrivals.recv().await.is_ok_and(|new| !new.cancels(priority)) {} };
         let serialized = async {
             let _guard = self.lock.lock().await;
             action.await
@@ -126,13 +136,18 @@ impl Worker {
             Action::Synchronize(_) if self.driver.synchronizes_concurrently() => {
                 return self.dispatch(request, deadline).await;
             }
+            Action::Synchronize(ref standbys)
+                if standbys.is_empty() && self.driver.demotion_awaits_commits() =>
+            {
+                Priority::StandbyRemoval
+            }
             Action::Reconcile | Action::ReleaseLog => Priority::Background,
             Action::Prepare => Priority::Preparation,
             Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
             Action::Demote(Urgency::Emergency) => Priority::EmergencyDemotion,
             _ => Priority::Ordinary,
         };
-        let is_demotion = priority > Priority::Ordinary;
+        let is_demotion = matches!(request.action, Action::Demote(_));
         if is_demotion {
             self.last_demotion_at.update(|last| last.max(request.issued_at));
             self.demotion_deadline.set(request.deadline);
@@ -270,7 +285,9 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
-    use super::Priority::{Background, EmergencyDemotion, Ordinary, PlannedDemotion};
+    use super::Priority::{
+        Background, EmergencyDemotion, Ordinary, PlannedDemotion, StandbyRemoval,
+    };
     use super::*;
 
     #[tokio::test]
@@ -282,6 +299,12 @@ mod tests {
             (PlannedDemotion, EmergencyDemotion, false),
             (EmergencyDemotion, EmergencyDemotion, true),
             (EmergencyDemotion, Ordinary, true),
+            (PlannedDemotion, StandbyRemoval, false),
+            (StandbyRemoval, PlannedDemotion, true),
+            (StandbyRemoval, EmergencyDemotion, false),
+            (EmergencyDemotion, StandbyRemoval, true),
+            (Ordinary, StandbyRemoval, true),
+            (StandbyRemoval, Ordinary, true),
         ] {
             let (queue, is_done) = (ActionQueue::new(), Cell::new(false));
             let slow = async {

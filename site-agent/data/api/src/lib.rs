@@ -114,6 +114,12 @@ pub trait Driver {
         false
     }
 
+    /// If true, the removal of the last synchronous standby interrupts a planned demotion, which
+    /// then begins again.
+    fn demotion_awaits_commits(&self) -> bool {
+        false
+    }
+
     /// Makes commits wait at `offset`.
     async fn limit(&self, _offset: u64) -> Result<()> {
         bail!("it cannot make writes wait at an offset")

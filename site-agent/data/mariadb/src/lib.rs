@@ -385,7 +385,12 @@ impl Driver for Mariadb {
 
     async fn prepare(&self, _deadline: Instant) -> Result<()> {
         while self.measure_catch_up(&self.with_session(Session::status).await?).await.is_some() {}
-        Ok(())
+        // If the standby is lost, the ledger learns that meanwhile, and refuses the move.
+        let stalled = format!("{AWAITS_STANDBY} and time >= 1");
+        let commits_finish = async || {
+            Ok(self.with_session(async |s| s.find_sessions(&stalled).await).await?.is_empty())
+        };
+        wait_until(Duration::from_secs(10), commits_finish).await.map(drop)
     }
 
     async fn promote(&self, timeline: u32) -> Result<()> {
@@ -419,6 +424,10 @@ impl Driver for Mariadb {
             "MariaDB can wait for only one standby, so max-loss = \"0\" needs exactly two sites"
         );
         self.enable_semi_sync().await
+    }
+
+    fn demotion_awaits_commits(&self) -> bool {
+        true
     }
 
     async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {

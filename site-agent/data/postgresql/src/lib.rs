@@ -252,6 +252,8 @@ impl Driver for Postgresql {
             let _ = timeout(remaining() / 2, self.log_lowered_limits()).await;
             self.server.demote(remaining()).await?;
             let _ = timeout(remaining() / 2, self.server.unblock_start()).await;
+            // An observation may have taken the end of the single-user server for a crash.
+            self.crash_tracker.take();
         }
         Ok(())
     }

@@ -71,6 +71,7 @@ pub(super) async fn run(
         last_poll: PollSample { started_at: Instant::now(), log_end: u64::MAX },
         max_poll_interval: COPY_POLL_INTERVAL,
         last_elected_at: None,
+        stopping_since: None,
         commit_stall_timer: CommitStallTimer::default(),
         move_preparation: JoinSet::new(),
         settings: SettingsReconciler::default(),
@@ -98,6 +99,11 @@ fn has_stop_ended(before: RunPhase, after: RunPhase) -> bool {
     before != after && (before == RunPhase::Stopping || after == RunPhase::Stopped)
 }
 
+fn awaits_lost_standby(observation: &StoreObservation) -> bool {
+    observation.role == CopyRole::Primary
+        && observation.synchronous.iter().any(|name| !observation.replicas.contains_key(name))
+}
+
 struct CopyTask {
     host: CopyHost,
     ticket: TicketName,
@@ -114,6 +120,7 @@ struct CopyTask {
     last_poll: PollSample,
     max_poll_interval: Duration,
     last_elected_at: Option<Instant>,
+    stopping_since: Option<Instant>,
     commit_stall_timer: CommitStallTimer,
     /// Has at most one task.
     move_preparation: JoinSet<()>,
@@ -130,8 +137,7 @@ struct CommitStallTimer {
 impl CommitStallTimer {
     /// Returns true if commits have waited for an absent standby longer than its removal may take.
     fn update(&mut self, now: Instant, observation: &StoreObservation) -> bool {
-        let is_stalled = observation.role == CopyRole::Primary
-            && observation.synchronous.iter().any(|name| !observation.replicas.contains_key(name));
+        let is_stalled = awaits_lost_standby(observation);
         self.started_at = is_stalled.then_some(self.started_at.unwrap_or(now));
         self.started_at.is_some_and(|start| now.duration_since(start) > DRIVER_ACTION_TIMEOUT)
     }
@@ -244,6 +250,11 @@ impl CopyTask {
         let initial_phase = snapshot.phase;
         let is_stopping = initial_phase == RunPhase::Stopping;
         let is_disk = snapshot.facts.data.max_loss.unit() == Unit::Time;
+        self.stopping_since =
+            is_stopping.then_some(self.stopping_since.unwrap_or_else(Instant::now));
+        if is_stopping && !is_disk {
+            self.drop_lost_standby_during_stop(driver).await;
+        }
         (!is_stopping || is_disk && snapshot.facts.is_moving).then_some(())?;
         self.prepare_move_if_requested(driver, &snapshot);
         self.manager.before_observation(&self.local_copy, &snapshot.facts.data);
@@ -308,6 +319,30 @@ impl CopyTask {
                     failed |= observation_failed
                         || result.inspect_err(|error| self.record_driver_error(error)).is_err();
                 }
+            }
+        }
+        None
+    }
+
+    /// A resource's stop or the demotion may wait for a commit, and that for a lost standby. This
+    /// takes only the steps of D6, since others could restart the store or report its end too soon.
+    async fn drop_lost_standby_during_stop(&mut self, driver: &DataDriver) -> Option<()> {
+        // An observation could delay a quick move.
+        let is_due = self.stopping_since?.elapsed() >= COPY_POLL_INTERVAL
+            && self.manager.no_standby_policy == NoStandbyPolicy::GoOn
+            && self.max_loss()?.is_zero();
+        is_due.then_some(())?;
+        // `poll_store` could replace the observer in the middle of the demotion.
+        let observation =
+            driver.observe_store(DRIVER_ACTION_TIMEOUT).await.ok().filter(awaits_lost_standby)?;
+        for _ in 0..MAX_COPY_STEPS_PER_POLL {
+            let snapshot = self.read_copy_snapshot().await?;
+            (snapshot.phase == RunPhase::Stopping).then_some(())?;
+            let step = self.query_manager(&snapshot, &observation, CopyManager::next_step)?;
+            match step {
+                CopyStep::Commit(_) => self.execute_step(driver, &step).await.ok()?,
+                CopyStep::SetSynchronous(_) => return self.execute_step(driver, &step).await.ok(),
+                _ => break,
             }
         }
         None

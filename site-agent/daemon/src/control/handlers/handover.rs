@@ -18,6 +18,25 @@ use crate::format::saturating_millis;
 use crate::limits::{FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL};
 use crate::snapshot::EligibilityScope;
 
+/// A holder that is giving the ticket up would release it after the command had succeeded.
+fn reject_stopping_target(
+    ticket: Option<&Ticket>,
+    to: Option<&MemberName>,
+) -> Result<(), RequestError> {
+    if let Some(Ticket { name, ownership, .. }) = ticket
+        && let Ownership::Held { site, handover: Some(_), .. } = ownership
+        && to == Some(site)
+    {
+        let message = format!("{site} is still stopping {name}");
+        let hint = inspect_hint(Some(name.as_str()));
+        let next = remedy!("use cancel-move: {site} then starts it again after that stop");
+        return Err(
+            error_view(exit_code::NOT_NOW, message, "nothing has changed", hint, next).into()
+        );
+    }
+    Ok(())
+}
+
 impl RequestContext<'_> {
     pub(super) async fn grant_ticket(
         &self,
@@ -35,7 +54,11 @@ impl RequestContext<'_> {
             // A refusal is no error if `to` already holds the ticket. That can even be this
             // command's own work: after a leader change it is resent, and the duplicate is refused.
             Err(refused) => match self.current_holder(&name).await {
-                Some((site, term)) if site == to => term.index(),
+                Some((site, term)) if site == to => {
+                    let state = self.capture_snapshot(EligibilityScope::None).await?;
+                    reject_stopping_target(state.member_state.ticket(name.as_str()), Some(&to))?;
+                    term.index()
+                }
                 _ => return Err(refused),
             },
         };
@@ -97,22 +120,7 @@ impl RequestContext<'_> {
         loop {
             let state = self.capture_snapshot(EligibilityScope::None).await?;
             let ticket = state.member_state.ticket(name.as_str());
-            if let Some(Ownership::Held { site, handover: Some(_), .. }) =
-                ticket.map(|t| &t.ownership)
-                && to == Some(site)
-            {
-                let (message, hint) =
-                    (format!("{site} is still stopping {name}"), inspect_hint(Some(name.as_str())));
-                let next = remedy!("use cancel-move: {site} then starts it again after that stop");
-                return Err(error_view(
-                    exit_code::NOT_NOW,
-                    message,
-                    "nothing has changed",
-                    hint,
-                    next,
-                )
-                .into());
-            }
+            reject_stopping_target(ticket, to)?;
             let mut obstacle = ticket.and_then(|t| state.handover_blocker(t, to));
             // Also ask the local cluster directly, because this site's published report may not
             // show a maintenance that has just started.

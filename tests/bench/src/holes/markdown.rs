@@ -42,6 +42,7 @@ impl MarkdownPage {
         outcomes: &[ScenarioOutcome],
     ) -> anyhow::Result<()> {
         let table = render_table(outcomes);
+        let host_info = host_info.to_string().replace("; ", ";\n"); // pages have 100 columns
         let text = format!("{}\n`{host_info}`\n\n{table}{}", self.before_table, self.after_table);
         std::fs::write(&self.path, text).with_context(|| self.path.display().to_string())
     }

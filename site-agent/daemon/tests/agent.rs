@@ -98,7 +98,9 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
     cluster.kill_agent(paris);
     cluster.start_agent(paris);
     wait_for_status(&cluster, paris, "the holder's agent is back and its resources run", |s| {
+        // A restarted member can answer before it has applied the latest grant again.
         s["quorate"] == true
+            && s["tickets"][0]["term"].as_u64() >= before.as_u64()
             && first_ticket_holder(s).is_some()
             && cluster.resource_runs_at(first_ticket_holder(s).unwrap())
     });

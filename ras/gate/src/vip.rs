@@ -9,6 +9,9 @@
 //! times in [`ANNOUNCE_SCHEDULE`]. They go through a packet socket and bypass the gate, so send
 //! them only while the gate is open.
 
+#[forbid(unsafe_code)]
+pub(crate) mod source_selection;
+
 use crate::netlink::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkFamily,
     NetlinkSocket, find_attr,
@@ -42,8 +45,10 @@ const IFLA_INET6_CONF: u16 = 2;
 const DEVCONF_FORWARDING: usize = 0;
 const DEVCONF_DISABLE_IPV6: usize = 26;
 const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
+const IFA_FLAGS: u16 = 8;
 const IFA_F_SECONDARY: u8 = 0x01;
 const IFA_F_DADFAILED: u8 = 0x08;
+const IFA_F_DEPRECATED: u8 = 0x20;
 const IFA_F_PERMANENT: u8 = 0x80;
 const RT_SCOPE_LINK: u8 = 253;
 const ARPHRD_ETHER: u16 = 1;
@@ -86,6 +91,7 @@ pub struct Link {
     is_up: bool,
     has_ipv6: bool,
     forwards_ipv6: bool,
+    promotes_secondaries: bool,
 }
 
 impl Link {
@@ -106,6 +112,12 @@ fn parse_ipv6_flag(link_attrs: &[u8], index: usize) -> Option<bool> {
     Some(find_attr(family, IFLA_INET6_CONF)?.chunks(4).nth(index)? != [0; 4])
 }
 
+/// Reads one `net.ipv4.conf` setting. Their numbers start at 1.
+fn parse_ipv4_flag(link_attrs: &[u8], number: u16) -> Option<bool> {
+    let family = find_attr(find_attr(link_attrs, IFLA_AF_SPEC)?, libc::AF_INET as u16)?;
+    Some(find_attr(family, IFLA_INET_CONF)?.chunks(4).nth(usize::from(number) - 1)? != [0; 4])
+}
+
 /// An address that an interface has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AssignedAddress {
@@ -119,6 +131,7 @@ pub struct AssignedAddress {
     is_secondary: bool,
     /// IPv6 only: the kernel has found a duplicate, and does not use the address.
     has_failed_dad: bool,
+    is_deprecated: bool,
     is_link_local: bool,
     link_index: u32,
 }
@@ -131,18 +144,17 @@ impl AssignedAddress {
     /// Returns true if this is the primary IPv4 address of the subnet in which `other` is a
     /// secondary one. The primary address is the source of the host's connections.
     pub fn is_primary_for(&self, other: &Self) -> bool {
-        let subnet = |address: &Self| match address.ip {
-            IpAddr::V4(ip) => {
-                let host_bits = 32 - u32::from(address.prefix_len);
-                Some((address.link_index, host_bits, u64::from(ip.to_bits()) >> host_bits))
-            }
-            IpAddr::V6(_) => None,
-        };
-        !self.is_secondary && other.is_secondary && subnet(self) == subnet(other)
+        !self.is_secondary && other.is_secondary && self.ipv4_subnet() == other.ipv4_subnet()
     }
 
-    /// Returns true if `add_address` with `prefix_len` would not make this address work, so that
-    /// it must be deleted first. An interface has an IPv6 address only once.
+    fn ipv4_subnet(&self) -> Option<(u32, u32, u64)> {
+        let IpAddr::V4(ip) = self.ip else { return None };
+        let host_bits = 32 - u32::from(self.prefix_len);
+        Some((self.link_index, host_bits, u64::from(ip.to_bits()) >> host_bits))
+    }
+
+    /// Returns true if `add_address` with `prefix_len` deletes this copy instead of renewing it.
+    /// An interface has an IPv6 address only once.
     pub fn blocks_assignment(&self, prefix_len: u8) -> bool {
         self.has_failed_dad || self.ip.is_ipv6() && self.prefix_len != prefix_len
     }
@@ -227,6 +239,7 @@ impl VipManager {
             let is_up = u32::from_ne_bytes([header[8], header[9], header[10], header[11]])
                 & IFF_RUNNING
                 != 0;
+            let ipv4_flag = |number| parse_ipv4_flag(&message.body[16..], number);
             let ipv6_flag = |index| parse_ipv6_flag(&message.body[16..], index);
             link = Some(Link {
                 index,
@@ -234,6 +247,7 @@ impl VipManager {
                 is_up,
                 has_ipv6: ipv6_flag(DEVCONF_DISABLE_IPV6) == Some(false),
                 forwards_ipv6: ipv6_flag(DEVCONF_FORWARDING) == Some(true),
+                promotes_secondaries: ipv4_flag(IPV4_DEVCONF_PROMOTE_SECONDARIES) == Some(true),
             });
         });
         match result {
@@ -252,7 +266,26 @@ impl VipManager {
         dump_addresses(&mut self.route_socket)
     }
 
-    /// Adds the address or renews its lifetime, which is rounded up to whole seconds.
+    fn find_ipv6_address(
+        &mut self,
+        link: Link,
+        address: Ipv6Addr,
+    ) -> Result<Option<AssignedAddress>, VipError> {
+        let (seq, mut found) = (self.route_socket.next_seq(), None);
+        let mut header = [libc::AF_INET6 as u8, 0, 0, 0, 0, 0, 0, 0];
+        header[4..].copy_from_slice(&link.index.to_ne_bytes());
+        let out = &mut self.route_socket.request_buffer;
+        out.clear();
+        out.start_message(RTM_GETADDR, NLM_F_REQUEST | NLM_F_ACK, seq, &header);
+        out.put_attr(libc::IFA_ADDRESS, &address.octets());
+        match self.route_socket.dump(seq, |message| found = parse_address(message.body)) {
+            Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(found),
+            Err(errno) => Err(errno_mapper("look up the address")(errno)),
+        }
+    }
+
+    /// Adds the address or renews its lifetime, which is rounded up to whole seconds. It replaces
+    /// an IPv6 copy on `link` that has another prefix length, or that the kernel has disabled.
     ///
     /// # Errors
     ///
@@ -264,6 +297,18 @@ impl VipManager {
         prefix_len: u8,
         lifetime: Duration,
     ) -> Result<(), VipError> {
+        // A renewal would keep the copy's prefix, and give the subnet's shared route our lifetime.
+        if let IpAddr::V6(ip) = address
+            && link.has_ipv6
+            && let Some(copy) = self.find_ipv6_address(link, ip)?
+            && copy.blocks_assignment(prefix_len)
+        {
+            self.delete_address(link, address, copy.prefix_len)?;
+        }
+        // An expiry removes the address without `delete_address`.
+        if address.is_ipv4() && prefix_len < 32 && !link.promotes_secondaries {
+            self.promote_secondaries(link).map_err(errno_mapper("keep the other addresses"))?;
+        }
         let lifetime_secs =
             lifetime.as_millis().div_ceil(1000).clamp(1, u128::from(u32::MAX - 1)) as u32;
         self.send_address_request(
@@ -385,7 +430,7 @@ impl VipManager {
                 IpAddr::V6(_) if prefix_len == 128 => IFA_F_NODAD,
                 _ => IFA_F_NODAD | IFA_F_NOPREFIXROUTE,
             };
-            out.put_attr(8, &flags.to_ne_bytes()); // IFA_FLAGS
+            out.put_attr(IFA_FLAGS, &flags.to_ne_bytes());
         }
         // rtnetlink has no batch envelope, so pass a sequence number that no pending request uses.
         self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
@@ -447,32 +492,45 @@ fn parse_lifetime(attributes: &[u8]) -> Duration {
     Duration::from_secs(seconds.map_or(u32::MAX, u32::from_ne_bytes).into())
 }
 
+fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
+    let (&[_, prefix_len, flags, scope, index @ ..], attributes) = body.split_first_chunk::<8>()?;
+    // Attribute 2 is `IFA_LOCAL`. If it is absent, use attribute 1, `IFA_ADDRESS`.
+    let bytes = find_attr(attributes, 2).or_else(|| find_attr(attributes, 1))?;
+    let ipv4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?;
+    Some(AssignedAddress {
+        ip,
+        prefix_len,
+        is_permanent: flags & IFA_F_PERMANENT != 0,
+        lifetime: parse_lifetime(attributes),
+        is_secondary: ip.is_ipv4() && flags & IFA_F_SECONDARY != 0,
+        has_failed_dad: flags & IFA_F_DADFAILED != 0,
+        is_deprecated: flags & IFA_F_DEPRECATED != 0,
+        is_link_local: scope == RT_SCOPE_LINK,
+        link_index: u32::from_ne_bytes(index),
+    })
+}
+
 fn dump_addresses(route: &mut NetlinkSocket) -> Result<Vec<AssignedAddress>, VipError> {
-    let (seq, mut addresses) = (route.next_seq(), Vec::new());
+    let mut addresses = Vec::new();
+    visit_addresses(route, |address, _| addresses.push(address))?;
+    Ok(addresses)
+}
+
+/// Calls `visit` with each address and the body of its message, in the kernel's order.
+fn visit_addresses(
+    route: &mut NetlinkSocket,
+    mut visit: impl FnMut(AssignedAddress, &[u8]),
+) -> Result<(), VipError> {
+    let seq = route.next_seq();
     route.request_buffer.clear();
     route.request_buffer.start_message(RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, seq, &[0; 8]);
     let result = route.dump(seq, |message| {
-        if let Some((&[_, prefix_len, flags, scope, index @ ..], attributes)) =
-            message.body.split_first_chunk::<8>()
-            // Attribute 2 is `IFA_LOCAL`. If it is absent, use attribute 1, `IFA_ADDRESS`.
-            && let Some(bytes) = find_attr(attributes, 2).or_else(|| find_attr(attributes, 1))
-            && let Ok(ip) = <[u8; 4]>::try_from(bytes)
-                .map(IpAddr::from)
-                .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        {
-            addresses.push(AssignedAddress {
-                ip,
-                prefix_len,
-                is_permanent: flags & IFA_F_PERMANENT != 0,
-                lifetime: parse_lifetime(attributes),
-                is_secondary: ip.is_ipv4() && flags & IFA_F_SECONDARY != 0,
-                has_failed_dad: flags & IFA_F_DADFAILED != 0,
-                is_link_local: scope == RT_SCOPE_LINK,
-                link_index: u32::from_ne_bytes(index),
-            });
+        if let Some(address) = parse_address(message.body) {
+            visit(address, message.body);
         }
     });
-    result.map(|()| addresses).map_err(errno_mapper("list the addresses"))
+    result.map_err(errno_mapper("list the addresses"))
 }
 
 /// Builds an Ethernet frame in which both the sender and the target IP are `address` (RFC 5227

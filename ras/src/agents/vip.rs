@@ -311,13 +311,8 @@ impl VipAgent {
     fn assign_addresses(&self, placements: &[Placement]) -> Result<VipManager> {
         let mut vip = VipManager::open()?;
         let lifetime = self.lease_duration.unwrap_or(INFINITE_LIFETIME);
-        let assigned = vip.list_addresses()?;
         for Placement { address, prefix_len, nic } in placements {
             let link = vip.find_link(nic)?;
-            let mut copies = assigned.iter().filter(|a| a.ip == *address && a.is_on(link));
-            if let Some(copy) = copies.find(|a| a.blocks_assignment(*prefix_len)) {
-                vip.delete_address(link, *address, copy.prefix_len)?;
-            }
             vip.add_address(link, *address, *prefix_len, lifetime)?;
         }
         Ok(vip)

@@ -1,6 +1,7 @@
 //! The gate's errors, and how the kernel's error numbers map to them.
 
 use crate::limits::MAX_GUARDED_ADDRESSES;
+use crate::vip::VipError;
 use nix::errno::Errno;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub enum GateError {
     NotGuarded(IpAddr),
     #[error("cannot guard {0}: the limit of {MAX_GUARDED_ADDRESSES} addresses is reached")]
     TooManyAddresses(IpAddr),
+    #[error(transparent)]
+    SourceSelection(VipError),
     #[error("nf_tables, {operation}: {errno}; open addresses shut when their leases expire")]
     Kernel { operation: &'static str, errno: Errno },
 }

@@ -24,6 +24,7 @@ use crate::ruleset::{
     TABLE_NAME, TableFamily, build_generation_request, guarded_set_name, open_set_name,
     parse_ruleset_generation, policy_set_name,
 };
+use crate::vip::source_selection::avoid_as_sources;
 
 /// Restores the gate of this network namespace to the state recorded in an `IntentStore`.
 #[derive(Debug)]
@@ -70,6 +71,26 @@ impl GateRepairer {
             self.last_repair_inputs = current;
         }
         Ok(())
+    }
+
+    /// Makes the host prefer its own IPv6 addresses to guarded ones as a source. Returns the shut
+    /// IPv4 addresses that it prefers to its own. This may wait for the kernel's routing lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a netlink request fails. It is no error if no gate is installed, or can be.
+    pub fn repair_source_selection(&mut self) -> Result<Vec<IpAddr>, GateError> {
+        match self.connect_gate().and_then(Gate::list_guarded_addresses) {
+            Err(error) if means_no_gate(&error) => Ok(Vec::new()),
+            guarded => avoid_as_sources(&guarded?).map_err(GateError::SourceSelection),
+        }
+    }
+
+    fn connect_gate(&mut self) -> Result<&mut Gate, GateError> {
+        Ok(match &mut self.gate {
+            Some(gate) => gate,
+            none => none.insert(Gate::connect_netlink(Some(self.intent_store.clone()))?),
+        })
     }
 
     /// Returns each shut address without a known owner, and the `nft` commands that would free it.

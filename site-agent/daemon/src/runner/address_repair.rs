@@ -169,17 +169,17 @@ impl AddressWriter {
             return Ok(());
         }
         let mut copies = self.assigned.iter().filter(|a| a.ip == ip && a.is_on(link));
-        let mut is_intact = copies.clone().any(|a| a.prefix_len == prefix_len && !a.is_permanent);
+        let mut is_intact = copies.clone().any(|a| {
+            a.prefix_len == prefix_len && !a.is_permanent && !a.blocks_assignment(prefix_len)
+        });
         // Once it is added again, the service address comes after the host's own one.
         let displaces_host_address = |copy: &AssignedAddress| {
             let mut secondaries = self.assigned.iter().filter(|other| copy.is_primary_for(other));
             secondaries.any(|other| !self.target.records().held.contains_key(&other.ip))
         };
-        let needs_placeholder = ip.is_ipv4() && copies.clone().all(|a| a.prefix_len != 32);
+        let needs_placeholder = copies.clone().all(|a| a.prefix_len != 32);
         let mut has_placeholder = false;
-        if let Some(copy) =
-            copies.find(|a| a.blocks_assignment(prefix_len) || displaces_host_address(a))
-        {
+        if let Some(copy) = copies.find(|a| displaces_host_address(a)) {
             // With an address's last copy, the kernel deletes the routes that have it as `src`.
             // After an error or a crash, the placeholder expires.
             if needs_placeholder {

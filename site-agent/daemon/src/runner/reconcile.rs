@@ -15,7 +15,7 @@ pub(super) fn build_reconciler(executor: &Executor, backend: &dyn SiteBackend) -
     backend.add_reconciler_targets(&mut reconciler);
     // At a site of many nodes, each node reports its own gates.
     if !matches!(backend.agent_role(), AgentRole::Elected(_)) {
-        reconciler.spawn_unclaimed_gate_scan(executor);
+        reconciler.spawn_gate_scans(executor);
     }
     reconciler
 }

@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod protections;
+mod source_selection;
 mod unclaimed_gates;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use tokio::task::JoinSet;
 
 use protections::CgroupRepairTarget;
 pub use protections::{DropInRepairTarget, GateRepairTarget};
+use source_selection::SourceSelectionRepairTarget;
 use unclaimed_gates::UnclaimedGateScan;
 
 /// Leaves 600 ms for the repair itself, so that drift is repaired within one second.
@@ -162,10 +164,13 @@ impl Reconciler {
         });
     }
 
-    /// Reports the gates that have no owner. One process on each machine should call this.
-    pub fn spawn_unclaimed_gate_scan(&mut self, executor: &Executor) {
+    /// Looks for gates that have no owner, or that drop the host's own traffic. One process on each
+    /// machine should call this.
+    pub fn spawn_gate_scans(&mut self, executor: &Executor) {
         let gated = self.gated_addresses.subscribe();
-        self.spawn_repair_task(UnclaimedGateScan::new(&executor.settings().agent_state_dir, gated));
+        let runtime_dir = &executor.settings().agent_state_dir;
+        self.spawn_repair_task(UnclaimedGateScan::new(runtime_dir, gated));
+        self.spawn_repair_task(SourceSelectionRepairTarget::new(runtime_dir));
     }
 
     /// The gates of `addresses` count as owned even if their intents cannot be written.

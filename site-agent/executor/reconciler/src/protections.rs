@@ -15,7 +15,7 @@ use crate::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 
 /// Runs `pass` on a blocking thread, moving `state` there and back. `state` stays `None` if the
 /// pass panics or the runtime shuts down.
-async fn reconcile_on_blocking_thread<S: Send + 'static>(
+pub(crate) async fn reconcile_on_blocking_thread<S: Send + 'static>(
     state: &mut Option<S>,
     pass: fn(&mut S) -> ReconcileReport,
 ) -> ReconcileReport {

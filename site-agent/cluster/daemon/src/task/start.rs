@@ -89,7 +89,7 @@ impl NodeHandle {
             LockServerHandle::start(settings, settings.node_id()?, Arc::clone(&membership)).await;
         let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_CONTROL_REQUESTS);
         let mut reconciler = tierce_reconciler::Reconciler::new(&action_executor.executor);
-        reconciler.spawn_unclaimed_gate_scan(&action_executor.executor);
+        reconciler.spawn_gate_scans(&action_executor.executor);
         let task = NodeTask {
             alerts: AlertDispatcher::new(&settings.node, settings.node_id()?.0, node.cib()),
             node,

@@ -297,6 +297,37 @@ impl AgentSnapshot {
         ))
     }
 
+    /// Returns a finding if no copy at `site` receives the log of a serving primary, and one of
+    /// their reports satisfies `is_conclusive`. The ledger accepts a move to such a copy while it
+    /// is within `max-loss`, but the move would stop the primary and wait in vain (D4).
+    pub(crate) fn replication_blocker(
+        &self,
+        ticket: &Ticket,
+        site: &MemberName,
+        is_conclusive: impl Fn(&CopyReport) -> bool,
+    ) -> Option<Finding> {
+        let data = ticket.data.as_ref()?;
+        let primary = &data.latest_fork()?.copy;
+        let copies = data.copies_at_sites([site]);
+        let mut reports =
+            copies.iter().filter_map(|copy| Some((copy, self.current_copy_report(data, copy)?)));
+        if !is_serving_primary(ticket, data, primary)
+            || data.primary_stuck
+            || primary.is_at_site(site)
+            || reports.clone().any(|(_, report)| report.streaming)
+        {
+            return None;
+        }
+        let sites = self.member_state.voting_sites();
+        let (copy, report) = reports.find(|&(copy, report)| {
+            is_conclusive(report) && ticket.takeover_loss_of_copy(copy, &sites).is_ok()
+        })?;
+        let detail = report.driver_error.as_ref().map(|error| format!("; {error}"));
+        let text = format!("the copy at {copy} receives no log{}", detail.unwrap_or_default());
+        let next = remedy!("check that copy, and its link to the primary");
+        Some(ticket_finding(ticket, Severity::Degraded, Cause::StandbyUnfit, text, next))
+    }
+
     /// Returns the warnings about what a move could leave behind: unarchived log, or slots.
     pub(super) fn describe_move_risk(&self, ticket: &Ticket) -> Option<String> {
         let data = ticket.data.as_ref()?;

@@ -248,7 +248,12 @@ impl AgentSnapshot {
                 }
             }
         };
-        let Some(text) = ineligible else { return self.handover_blocker(ticket, to) };
+        let Some(text) = ineligible else {
+            // A copy without an error is about to connect, and the move waits for that.
+            return self.handover_blocker(ticket, to).or_else(|| {
+                self.replication_blocker(ticket, to?, |report| report.driver_error.is_some())
+            });
+        };
         let remedy = Tierce::TicketsShow(&ticket.name).into();
         Some(ticket_finding(ticket, Severity::Degraded, Cause::StandbyUnfit, text, remedy))
     }

@@ -1,6 +1,7 @@
 //! Tests the views against registries that are built by applying real ledger entries.
 
 mod address_claims;
+mod replication;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

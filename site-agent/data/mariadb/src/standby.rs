@@ -113,7 +113,10 @@ impl Mariadb {
                     quote(&first.file),
                     first.byte
                 );
-                session.run(&[&seek, &format!("start slave {name} sql_thread")]).await?;
+                session.run(&[&seek]).await?;
+                // Any account can have set the stopped applier's skip counter during the scan.
+                session.status().await?.ensure_unfiltered()?;
+                session.run(&[&format!("start slave {name} sql_thread")]).await?;
             }
             scan.last_complete_offset
         };

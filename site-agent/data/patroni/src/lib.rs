@@ -377,7 +377,10 @@ impl Driver for Patroni {
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
         observation.warnings.extend(self.warnings.borrow().clone());
-        if observation.role == CopyRole::Primary && !observation.synchronous.is_empty() {
+        if observation.role == CopyRole::Primary
+            && !observation.synchronous.is_empty()
+            && observation.commit_wait == CommitWait::Proven
+        {
             observation.commit_wait = self.commit_wait(&server.directory);
         }
         let file_problem = self.file_problems().into_iter().next();
@@ -638,6 +641,7 @@ impl Driver for Patroni {
         }
         synchronous::synchronize(&self.server(), &session, standbys).await?;
         let _ = self.reconcile_fallback().await; // `reconcile` reports a failure
+        synchronous::synchronize_subscriptions(self, &self.server(), &session).await?;
         self.check_fallback()
     }
 

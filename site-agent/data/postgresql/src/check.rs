@@ -1,5 +1,8 @@
 //! Finds what would fail on the day of a failover.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use nix::unistd::{AccessFlags, access};
 use tierce_driver_api::Result;
 
@@ -129,6 +132,7 @@ impl Postgresql {
             problems.extend(find_port_problem(address, port, self.params.local_port));
         }
         problems.extend(rejoin::layout_problems(&self.server.directory));
+        problems.extend(find_mode_problem(&self.server.directory));
         problems.extend(tls_key::find_problem(&self.params.config_file, &self.server.directory));
         if self.server.version().is_some_and(|version| version < MIN_VERSION) {
             problems.push(format!("Tierce needs PostgreSQL {MIN_VERSION} or later"));
@@ -167,6 +171,15 @@ impl Postgresql {
         }
         Ok(problems)
     }
+}
+
+/// The server checks the mode of its data directory only when it starts.
+pub(crate) fn find_mode_problem(directory: &Path) -> Option<String> {
+    // A directory that waits for its seed has no server yet.
+    directory.join("PG_VERSION").exists().then_some(())?;
+    (directory.metadata().ok()?.mode() & 0o027 != 0).then(|| {
+        format!("the server cannot restart until you type: chmod g-w,o= {}", directory.display())
+    })
 }
 
 /// Each server starts as a standby, and recovery empties these tables.

@@ -225,6 +225,7 @@ impl Driver for Postgresql {
             "PostgreSQL has chosen timeline {chosen} instead of {timeline}"
         );
         let _ = self.create_missing_slots(&session).await; // `reconcile` reports a failure
+        self.request_first_checkpoint(Some(timeline));
         Ok(())
     }
 
@@ -263,6 +264,7 @@ impl Driver for Postgresql {
         synchronous::synchronize(&self.server, &session, standbys).await?;
         if !standbys.is_empty() {
             self.reconcile_failover_slots(&session).await;
+            synchronous::synchronize_subscriptions(self, &self.server, &session).await?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::fs;
 use serde::Deserialize;
 use tierce_driver_api::{Context as _, Result, ensure};
 use tierce_ticket::data::{
-    CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
+    CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
 };
 use tierce_ticket::ids::CopyName;
 
@@ -44,6 +44,8 @@ pub struct ServerStatus {
     pub(crate) has_local_commits: bool,
     /// The database and the statement that make a subscription's commits wait for a standby.
     pub(crate) subscription_remedy: Option<String>,
+    /// Primary only: the database and quoted name of each one with `synchronous_commit = off`.
+    pub(crate) async_subscriptions: Vec<(String, String)>,
     pub(crate) senders: Vec<WalSender>,
 }
 
@@ -83,6 +85,13 @@ impl ServerStatus {
             problem: self.find_problem(other_copies),
             ..with_role(if self.is_standby { CopyRole::Standby } else { CopyRole::Primary })
         };
+        if !self.synchronous_names.is_empty() && !self.async_subscriptions.is_empty() {
+            // The agent then calls `synchronize`, which alters them.
+            observation.commit_wait = CommitWait::Unproven;
+        }
+        if let Some(text) = self.find_subscription_problem() {
+            observation.warnings.insert(WarningKind::Other, text);
+        }
         if self.is_replay_paused {
             // A failover resumes the replay, but a move would stop the primary and wait in vain.
             let text = "its replay is paused; see the log of PostgreSQL, then: \
@@ -137,11 +146,7 @@ impl ServerStatus {
                 "synchronous_commit is not on, so a failover can lose acknowledged writes",
             ),
         ];
-        problems
-            .into_iter()
-            .find(|(applies, _)| *applies)
-            .map(|(_, text)| text.to_owned())
-            .or_else(|| self.find_subscription_problem())
+        problems.into_iter().find(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
     }
 
     /// A publisher never resends what a subscription has confirmed, even if no standby has it.

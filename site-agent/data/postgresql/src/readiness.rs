@@ -13,7 +13,9 @@ use tierce_ticket::data::{StandbyName, WarningKind};
 use tierce_ticket::ids::CopyName;
 use tokio::time::{sleep, timeout};
 
-use crate::check::{NEEDS_ALTER_SYSTEM, find_latent_problems, find_unlogged_table_problem};
+use crate::check::{
+    NEEDS_ALTER_SYSTEM, find_latent_problems, find_mode_problem, find_unlogged_table_problem,
+};
 use crate::observe::ServerStatus;
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
@@ -109,10 +111,13 @@ impl Postgresql {
         let is_locked =
             session.query_bool("current_setting('allow_alter_system', true) = 'off'").await?;
         let hba_error = session.find_hba_error().await;
+        let directory = self.server.directory.clone();
+        let mode_problem = blocking(move || Ok(find_mode_problem(&directory))).await?;
         let obstacle = Some(settings)
             .filter(|text| !text.is_empty())
             .or(local)
             .or(hba_error)
+            .or(mode_problem)
             .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()))
             .or_else(|| self.poll_unlogged_table_scan());
 

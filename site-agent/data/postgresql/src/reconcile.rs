@@ -26,6 +26,13 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(250);
 const SNAPSHOT_COUNT: usize = 160;
 
 impl Postgresql {
+    /// Acts once for each timeline of a primary, and does not wait. A standby passes `None`.
+    pub(crate) fn request_first_checkpoint(&self, timeline: Option<u32>) {
+        if self.checkpointed_timeline.replace(timeline) != timeline && timeline.is_some() {
+            tokio::task::spawn_local(finish_first_checkpoint(self.server.clone()));
+        }
+    }
+
     /// A failed part does not prevent the later ones.
     pub(crate) async fn reconcile_server(&self) -> Result<()> {
         let session = self.session().await?;
@@ -33,10 +40,7 @@ impl Postgresql {
         if status.is_standby {
             self.reject_recovery_target(&session).await?;
         }
-        let timeline = status.primary_timeline;
-        if self.checkpointed_timeline.replace(timeline) != timeline && timeline.is_some() {
-            tokio::task::spawn_local(finish_first_checkpoint(self.server.clone()));
-        }
+        self.request_first_checkpoint(status.primary_timeline);
         let archive = self.reconcile_archive(&status);
         let settings = self.reconcile_settings(&session, &status).await;
         let fallback = crate::fallback::reconcile(&self.server, &self.params.config_file).await;

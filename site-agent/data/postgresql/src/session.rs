@@ -81,6 +81,14 @@ pub struct Session {
 #[expect(clippy::missing_errors_doc, reason = "each fails if its statement or the connection does")]
 impl Session {
     pub(crate) async fn connect(server: &LocalServer, kind: SessionKind) -> Result<Self> {
+        Self::connect_to_database(server, kind, "postgres").await
+    }
+
+    pub(crate) async fn connect_to_database(
+        server: &LocalServer,
+        kind: SessionKind,
+        database: &str,
+    ) -> Result<Self> {
         let lock = server.lock_file().context("PostgreSQL has no postmaster.pid")?;
         let user = &server.user;
         ensure!(!lock.socket_dir.is_empty(), "unix_socket_directories must not be empty");
@@ -93,7 +101,7 @@ impl Session {
         let (stream, relayed) = duplex(1 << 16);
         tokio::spawn(relay(relayed, socket, kind));
         let mut config = Config::new();
-        config.user(user).dbname("postgres").application_name("tierce-driver");
+        config.user(user).dbname(database).application_name("tierce-driver");
         config.options(format!("{} {SUPERUSER_OPTIONS}", session_options(server)));
         config.ssl_mode(tokio_postgres::config::SslMode::Disable);
         let login = timeout(LOGIN_TIMEOUT, config.connect_raw(stream, NoTls)).await;

@@ -23,6 +23,10 @@ select is_standby, conninfo, synchronous_names,
     (select min(format('%I: ALTER SUBSCRIPTION %I SET (synchronous_commit = on)', datname, subname))
         from pg_subscription join pg_database on pg_database.oid = subdbid
         where subsynccommit ~* '^(off|local|false|no|0)$') subscription_remedy,
+    -- `local` is left alone, because somebody has chosen it.
+    array(select json_build_array(datname, quote_ident(subname))
+        from pg_subscription join pg_database on pg_database.oid = subdbid
+        where not is_standby and subsynccommit ~* '^(off|false|no|0)$') async_subscriptions,
     array(select json_build_object('name', application_name,
             'is_streaming', sender.state = 'streaming',
             'sent_offset', sent_lsn - '0/0',

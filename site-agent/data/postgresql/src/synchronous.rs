@@ -1,12 +1,18 @@
 //! Reads and sets the standbys that commits wait for (D6).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use tierce_driver_api::Result;
+use tierce_driver_api::{Context as _, Driver, Error, Result};
 use tierce_ticket::data::StandbyName;
+use tokio::time::timeout;
 
+use crate::observe::ServerStatus;
 use crate::server::LocalServer;
-use crate::session::Session;
+use crate::session::{Session, SessionKind};
+
+/// Short, because the removal of a lost standby may be waiting.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn format_names(standbys: &BTreeSet<StandbyName>) -> String {
     if standbys.is_empty() {
@@ -25,6 +31,40 @@ pub(crate) fn parse_names(setting: &str) -> BTreeSet<StandbyName> {
     } else {
         "set-by-hand".parse().into_iter().collect()
     }
+}
+
+/// Turns `synchronous_commit` on for each subscription of a primary that has it off.
+///
+/// # Errors
+///
+/// Fails if a subscription is locked, or if its database admits no connection.
+pub async fn synchronize_subscriptions(
+    driver: &dyn Driver,
+    server: &LocalServer,
+    session: &Session,
+) -> Result<()> {
+    let subscriptions = ServerStatus::query(session).await?.async_subscriptions;
+    let alter_all = async {
+        for (database, name) in &subscriptions {
+            let writer =
+                Session::connect_to_database(server, SessionKind::Ordinary, database).await?;
+            // The database's owner can preset a role. The log tells the DBA about the change.
+            writer.execute("set role none; set log_statement = ddl").await?;
+            // The standby may be lost. It counts again only when it has this commit (D6).
+            let sql = format!(
+                "begin read write; set synchronous_commit = local; set lock_timeout = 500;
+                 alter subscription {name} set (synchronous_commit = on); commit"
+            );
+            writer.execute(&sql).await?;
+        }
+        Ok::<(), Error>(())
+    };
+    let result = timeout(REPAIR_TIMEOUT, alter_all).await.context("no answer").flatten();
+    if result.is_err() {
+        // The agent repeats this call at each poll, which cancels its calls of `reconcile`.
+        let _ = timeout(REPAIR_TIMEOUT, driver.reconcile()).await;
+    }
+    result.context("cannot turn synchronous_commit on for a subscription")
 }
 
 /// Makes each later commit wait for all of `standbys`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tierce_driver_api::tools::first_error;
 use tierce_tests::fuzz;
-use tierce_ticket::data::CopyRole;
+use tierce_ticket::data::{CommitWait, CopyRole, WarningKind};
 
 use crate::archive::expand_command;
 use crate::check::{find_port_problem, find_setting_problems};
@@ -32,7 +32,7 @@ const STATUS: &str = r#"{"is_standby": false, "conninfo": "", "restore_command":
     "segment_bytes": 16777216,
     "primary_timeline": 2, "is_replay_complete": false, "is_replay_paused": false,
     "is_replay_delayed": false, "max_wal_senders": 10, "listen_addresses": "*",
-    "is_read_only": false, "has_local_commits": false, "senders": [
+    "is_read_only": false, "has_local_commits": false, "async_subscriptions": [], "senders": [
     {"name": "rome~0badcafe", "is_streaming": true, "sent_offset": 90, "replay_offset": 80}]}"#;
 const CONTROL_DATA: &str = "Database cluster state: shut down\nLatest checkpoint location: 1/A\n\
     Latest checkpoint's TimeLineID: 3\nmax_connections setting: 100\n\
@@ -71,9 +71,14 @@ fn slot(name: &str, flags: &str, retained_bytes: Option<u64>) -> Slot {
 #[test]
 fn subscription_must_wait_if_other_commits_do() {
     let mut status = ServerStatus { subscription_remedy: Some("shop".to_owned()), ..primary() };
-    assert!(status.to_observation(2, 1).problem.unwrap().ends_with("database shop"));
+    let local = status.to_observation(2, 1);
+    assert!(local.warnings[&WarningKind::Other].ends_with("database shop"));
+    assert_eq!((local.problem, local.commit_wait), (None, CommitWait::Proven));
+    status.async_subscriptions.push(("shop".to_owned(), "feed".to_owned()));
+    assert_eq!(status.to_observation(2, 1).commit_wait, CommitWait::Unproven);
     status.synchronous_names.clear();
-    assert_eq!(status.to_observation(2, 1).problem, None);
+    let alone = status.to_observation(2, 1);
+    assert_eq!((alone.warnings.len(), alone.commit_wait), (0, CommitWait::Proven));
 }
 
 #[test]

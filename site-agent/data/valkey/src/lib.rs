@@ -33,11 +33,14 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
 use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
 pub use crate::setup::set_up;
-use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, library_source};
+use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, WriteRefusal, library_source};
 
 /// With this, a standby that is promoted by hand refuses all writes.
 const BLOCK_WRITES: &str = "CONFIG SET min-replicas-to-write 999 min-replicas-max-lag 10";
 const KEEP_BACKLOG: &str = "CONFIG SET repl-backlog-ttl 0 repl-diskless-sync-delay 0";
+const FORBID_EVICTION: &str = "CONFIG SET replica-ignore-maxmemory yes";
+/// By default, a standby skips a command of its primary that fails, and still advances its offset.
+const FORBID_SKIPPING: &str = "CONFIG SET propagation-error-behavior panic-on-replicas";
 
 fn detach_commands() -> Vec<Cmd> {
     vec![
@@ -46,14 +49,21 @@ fn detach_commands() -> Vec<Cmd> {
     ]
 }
 
+/// Takes the errors of `access` for the data directory and for `tierce/` in it. A promotion writes
+/// only to the latter, and a server that never saves needs no more.
+fn is_record_unwritable(errors: [Option<Errno>; 2]) -> bool {
+    matches!(errors, [_, Some(Errno::EACCES)] | [Some(Errno::EACCES), Some(Errno::ENOENT)])
+}
+
 pub struct Valkey {
     spec: StoreSpec,
     settings: Settings,
     helper: HelperClient,
     session: Mutex<Option<Session>>,
     is_password_stale: Cell<bool>,
-    /// In bytes, as of the last connection to another site's primary.
+    /// In bytes, as last seen at the primary, which may be this server.
     primary_max_memory: Cell<Option<u64>>,
+    write_refusal: Cell<Option<WriteRefusal>>,
 }
 
 impl Valkey {
@@ -117,6 +127,7 @@ impl Valkey {
     /// Appends, because a write that a slow disk delays must not replace a newer record.
     async fn record_final_offset(&self, session: &Session) -> Result<()> {
         let (status, path) = (session.status().await?, self.record_path());
+        self.primary_max_memory.set(Some(status.max_memory));
         if self.read_record().await?.is_some_and(|record| record.describes(&status)) {
             let open = move || fs::File::options().append(true).open(path);
             blocking(move || Ok(writeln!(open()?, "{}", status.offset)?)).await?;
@@ -139,21 +150,34 @@ impl Valkey {
         Ok(())
     }
 
-    async fn find_obstacle(&self, status: &ServerStatus) -> Result<Option<&'static str>> {
-        if let Some(text) = status.find_obstacle(self.primary_max_memory.get()) {
-            return Ok(Some(text));
-        }
-        if self.is_password_stale.get() {
-            return Ok(Some("the server refuses a new login; update the password-file"));
-        }
+    async fn observe_running(&self, status: &ServerStatus) -> Result<StoreObservation> {
         // The storage probe ignores permissions, because they are no reason to kill a server.
-        let record = self.record_path();
-        let is_denied = blocking(move || {
-            let mut folders = record.ancestors().skip(1).take(2);
-            Ok(folders.any(|folder| access(folder, AccessFlags::W_OK) == Err(Errno::EACCES)))
-        })
-        .await?;
-        Ok(is_denied.then_some("its data directory, or tierce/ in it, is not writable"))
+        let folders = [self.settings.directory.clone(), self.settings.directory.join("tierce")];
+        let check = move || Ok(folders.map(|folder| access(&folder, AccessFlags::W_OK).err()));
+        let errors = blocking(check).await?;
+        let is_denied = errors.contains(&Some(Errno::EACCES));
+        let record = self.read_record().await?;
+        let mut observation = status.to_observation(record.as_ref());
+        let stale_password = "the server refuses a new login; update the password-file";
+        let obstacle = status
+            .find_obstacle(self.primary_max_memory.get().filter(|_| !is_denied))
+            .or(is_denied.then_some("its data directory, or tierce/ in it, is not writable"))
+            .or(self.is_password_stale.get().then_some(stale_password));
+        observation.warnings.extend(obstacle.map(|text| (WarningKind::Promotion, text.to_owned())));
+
+        let refusal = WriteRefusal::track(self.write_refusal.get(), status);
+        self.write_refusal.set(refusal);
+        // A demoted primary must be able to resume, because it may have the only complete copy.
+        let is_unfit_standby = status.role == CopyRole::Standby
+            && (is_record_unwritable(errors) || status.has_blocking_save_error)
+            && record.is_none_or(|record| !record.describes(status));
+        if is_unfit_standby
+            || refusal
+                .is_some_and(|refusal| refusal.needs_handover(status, self.spec.stuck_timeout))
+        {
+            observation.health = StoreHealth::Stuck;
+        }
+        Ok(observation)
     }
 
     /// Fetches a snapshot as a replica would, which the client library cannot do.
@@ -188,6 +212,7 @@ impl Driver for Valkey {
             session: Mutex::default(),
             is_password_stale: Cell::new(false),
             primary_max_memory: Cell::new(None),
+            write_refusal: Cell::new(None),
         })
     }
 
@@ -195,10 +220,7 @@ impl Driver for Valkey {
         let mut observation = StoreObservation::default();
         match self.query_local().await {
             Ok((_, status)) => {
-                observation = status.to_observation(self.read_record().await?.as_ref());
-                if let Some(text) = self.find_obstacle(&status).await? {
-                    observation.warnings.insert(WarningKind::Promotion, text.to_owned());
-                }
+                observation = self.observe_running(&status).await?;
                 if let Err(error) = self.check_files().await {
                     observation.problem = Some(format!("{error:#}"));
                 }
@@ -239,6 +261,12 @@ impl Driver for Valkey {
         if let Ok(password) = self.password().await {
             self.is_password_stale.set(session.rejects_password(&password).await);
         }
+        if status.evicts_as_standby {
+            session.send(&[command(FORBID_EVICTION, &[])]).await?;
+        }
+        if status.skips_failed_commands {
+            session.send(&[command(FORBID_SKIPPING, &[])]).await?;
+        }
         if !status.keeps_backlog {
             session.send(&[command(KEEP_BACKLOG, &[])]).await?;
         }
@@ -251,6 +279,7 @@ impl Driver for Valkey {
             write_file(&path, restore_boot_rule(&config)).await?;
         }
         self.refresh_primary_max_memory(&status).await;
+        let _ = self.save_primary_max_memory().await; // `observe` reports faults of the storage
         Ok(())
     }
 
@@ -309,8 +338,12 @@ impl Driver for Valkey {
         .await?;
         let record = format!("{} {system_id} {timeline}\n", status.run_id);
         write_file(&self.record_path(), record).await?;
-        self.primary_max_memory.set(None);
+        let primary_limit = self.primary_max_memory.get().or(self.load_primary_max_memory().await);
+        let max_memory = status.max_memory_for_promotion(primary_limit);
+        let set_limit = command("CONFIG SET maxmemory", &[&max_memory.to_string()]);
         let preparation = [
+            // A primary evicts before it runs its first command.
+            set_limit.clone(),
             command(KEEP_BACKLOG, &[]),
             command(BLOCK_WRITES, &["replica-read-only", "yes"]),
             command("ACL DELUSER", &[&format!("tierce-{}", self.spec.local_copy)]),
@@ -331,7 +364,7 @@ impl Driver for Valkey {
             command("CONFIG SET stop-writes-on-bgsave-error no", &[]),
             command("FUNCTION LOAD REPLACE", &[&library]),
             command("CONFIG SET stop-writes-on-bgsave-error", &[stops_writes]),
-            command("CONFIG SET maxmemory", &[&status.max_memory.to_string()]),
+            set_limit,
         ];
         session.send(&promotion).await
     }

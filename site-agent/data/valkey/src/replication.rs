@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tierce_driver_api::helper::FileChange;
-use tierce_driver_api::tools::{blocking, timestamp, wait_until};
+use tierce_driver_api::tools::{blocking, timestamp, wait_until, write_file};
 use tierce_driver_api::{Context as _, Driver as _, Error, Peer, Result, bail, ensure};
 use tierce_sys::fs::{rename_durably, sync_dir};
 use tierce_ticket::data::{CopyRole, Position};
@@ -14,10 +14,13 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::session::{Session, command};
 use crate::settings::FOLLOW_NOBODY;
 use crate::status::{ServerStatus, TimelineMarker};
-use crate::{BLOCK_WRITES, Valkey};
+use crate::{BLOCK_WRITES, FORBID_EVICTION, FORBID_SKIPPING, Valkey};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_TRANSFER_STALL: Duration = Duration::from_secs(15);
+const MAX_MEMORY_FILE: &str = "tierce/primary-maxmemory";
+const CRASH_HINT: &str = "it may have crashed at a command of its primary; see CRITICAL in its \
+    log, and give both servers the same databases, modules and rename-command";
 
 pub(crate) fn split_address(address: &str) -> Result<(&str, &str)> {
     let parts = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
@@ -89,11 +92,30 @@ impl Valkey {
 
     /// Keeps the last value if the primary does not answer, as a busy one may not.
     pub(crate) async fn refresh_primary_max_memory(&self, status: &ServerStatus) {
-        if status.max_memory != 0
+        if status.role == CopyRole::Primary {
+            self.primary_max_memory.set(Some(status.max_memory));
+        } else if status.max_memory != 0
             && let Some(upstream) = self.streaming_upstream(status)
         {
             let _ = self.connect_to_primary(&upstream).await;
         }
+    }
+
+    pub(crate) async fn load_primary_max_memory(&self) -> Option<u64> {
+        let path = self.settings.directory.join(MAX_MEMORY_FILE);
+        blocking(move || Ok(fs::read_to_string(path)?.parse::<u64>()?)).await.ok()
+    }
+
+    /// A driver that starts after the loss of the primary cannot ask it.
+    pub(crate) async fn save_primary_max_memory(&self) -> Result<()> {
+        if let Some(limit) = self.primary_max_memory.get()
+            && self.load_primary_max_memory().await != Some(limit)
+        {
+            let folder = self.settings.directory.join("tierce");
+            blocking(move || Ok(fs::create_dir_all(folder)?)).await?;
+            write_file(&self.settings.directory.join(MAX_MEMORY_FILE), limit.to_string()).await?;
+        }
+        Ok(())
     }
 
     /// A replica reconnects by itself, and discards its data if the primary has other data. So it
@@ -112,6 +134,8 @@ impl Valkey {
         let commands = [
             command(BLOCK_WRITES, &["masteruser", &user, "masterauth", &secret]),
             command("CONFIG SET replica-read-only yes repl-diskless-load disabled", &[]),
+            command(FORBID_EVICTION, &[]),
+            command(FORBID_SKIPPING, &[]),
             command("REPLICAOF", &[host, port]),
         ];
         local.send(&commands).await
@@ -139,7 +163,7 @@ impl Valkey {
         primary.ensure_descends_from(&system_id, position)?;
         self.replicate_from(&session, &primary).await?;
         let receives = async || {
-            let now = session.status().await?;
+            let now = session.status().await.context(CRASH_HINT)?;
             Ok(now.is_streaming || now.is_receiving_snapshot || now.role == CopyRole::Starting)
         };
         let is_receiving = wait_until(Duration::from_secs(2), receives).await?;

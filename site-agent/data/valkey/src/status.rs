@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tierce_driver_api::{Context as _, Result};
 use tierce_ticket::data::{CopyRole, Position, StoreHealth, StoreObservation};
 use tierce_ticket::ids::CopyName;
+use tokio::time::Instant;
 
 /// The reply of the function `tierce`. Unlike a key, a function survives `FLUSHALL` and eviction.
 /// It travels in the replication stream, in snapshots and in the AOF.
@@ -88,6 +90,27 @@ impl PrimaryRecord {
     }
 }
 
+/// The start of a period in which a primary answers each write with `MISCONF`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteRefusal {
+    started_at: Instant,
+    offset: u64,
+}
+
+impl WriteRefusal {
+    pub(crate) fn track(previous: Option<Self>, status: &ServerStatus) -> Option<Self> {
+        let current =
+            previous.unwrap_or_else(|| Self { started_at: Instant::now(), offset: status.offset });
+        (status.role == CopyRole::Primary && status.has_blocking_save_error).then_some(current)
+    }
+
+    /// The last writes are only in memory, so the ticket stays until the standbys have them.
+    pub(crate) fn needs_handover(self, status: &ServerStatus, stuck_timeout: Duration) -> bool {
+        self.started_at.elapsed() >= stuck_timeout
+            && status.slowest_replica_offset >= Some(self.offset)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct ServerStatus {
     pub role: CopyRole,
@@ -99,6 +122,7 @@ pub(crate) struct ServerStatus {
     pub offset: u64,
     /// How far the slowest responsive replica is behind.
     pub max_lag_bytes: u64,
+    slowest_replica_offset: Option<u64>,
     pub has_backlog: bool,
     pub has_data: bool,
     pub has_aof: bool,
@@ -108,12 +132,14 @@ pub(crate) struct ServerStatus {
     pub is_preparing_snapshot: bool,
     pub full_sync_count: u64,
     pub max_memory: u64,
+    pub evicts_as_standby: bool,
+    pub skips_failed_commands: bool,
     /// The bytes that a primary compares with `max_memory`.
     counted_memory: u64,
     pub dataset_bytes: u64,
     pub stops_writes_on_save_error: bool,
     /// A primary then answers each write with `MISCONF`, and a standby crashes at the next one.
-    has_blocking_save_error: bool,
+    pub has_blocking_save_error: bool,
     /// `min-replicas-to-write` refuses all writes, even in the role of a primary.
     pub is_write_blocked: bool,
     pub keeps_backlog: bool,
@@ -125,7 +151,8 @@ pub(crate) struct ServerStatus {
 impl ServerStatus {
     /// The parameters that `parse` expects in `config`.
     pub(crate) const PARAMETERS: &str = "masteruser min-replicas-to-write min-replicas-max-lag \
-        repl-backlog-ttl save stop-writes-on-bgsave-error";
+        repl-backlog-ttl replica-ignore-maxmemory save stop-writes-on-bgsave-error \
+        propagation-error-behavior";
 
     pub(crate) fn parse(
         info: &str,
@@ -168,6 +195,7 @@ impl ServerStatus {
             replication_id: id("master_replid")?,
             offset,
             max_lag_bytes: slowest.map_or(0, |slowest| offset.saturating_sub(slowest)),
+            slowest_replica_offset: slowest,
             has_backlog: text("repl_backlog_active") == "1",
             has_data,
             has_aof: text("aof_enabled") == "1",
@@ -177,6 +205,8 @@ impl ServerStatus {
             is_preparing_snapshot: info.contains("state=wait_bgsave"),
             full_sync_count: number("sync_full")?,
             max_memory: number("maxmemory")?,
+            evicts_as_standby: parameter("replica-ignore-maxmemory") == "no",
+            skips_failed_commands: parameter("propagation-error-behavior") == "ignore",
             counted_memory: number("used_memory").unwrap_or(0).saturating_sub(exempt_memory),
             dataset_bytes: number("used_memory_dataset").unwrap_or(0),
             stops_writes_on_save_error,
@@ -224,11 +254,18 @@ impl ServerStatus {
         if self.has_blocking_save_error {
             return Some("it refuses all writes (MISCONF), because it cannot save; see its log");
         }
-        // A standby ignores its limit, so that of a full cache is often a little above it.
-        let is_too_small = self.role == CopyRole::Standby
-            && (1..self.counted_memory).contains(&self.max_memory)
-            && primary_limit.is_some_and(|limit| limit == 0 || limit > self.max_memory);
-        is_too_small.then_some("as a primary it would evict keys or refuse writes; raise maxmemory")
+        (self.max_memory_for_promotion(primary_limit) != self.max_memory)
+            .then_some("its data exceeds its limit, which a failover overrides; raise maxmemory")
+    }
+
+    /// Returns `primary_limit` if the server's own, smaller one would evict keys or refuse writes.
+    /// That needs no more memory than before, because a standby ignores its limit.
+    pub(crate) fn max_memory_for_promotion(&self, primary_limit: Option<u64>) -> u64 {
+        let is_exceeded =
+            self.role == CopyRole::Standby && (1..self.counted_memory).contains(&self.max_memory);
+        primary_limit
+            .filter(|&limit| is_exceeded && (limit == 0 || limit > self.max_memory))
+            .unwrap_or(self.max_memory)
     }
 
     pub(crate) fn to_observation(&self, record: Option<&PrimaryRecord>) -> StoreObservation {

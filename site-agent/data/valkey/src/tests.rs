@@ -1,10 +1,12 @@
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use nix::errno::Errno;
 use tierce_tests::fuzz;
 use tierce_ticket::data::{CopyRole, Position, StoreHealth, StoreObservation};
 
 use crate::settings::{restore_boot_rule, starts_as_standby};
-use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker};
+use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, WriteRefusal};
 
 const INFO: &str = "role:slave run_id:aa master_replid:bb master_repl_offset:500 loading:0 \
     repl_backlog_active:1 number_of_libraries:1 sync_full:0 maxmemory:0 maxclients:10 \
@@ -82,6 +84,8 @@ fn standby_is_too_small_only_below_its_data_and_its_primary() {
         let info = format!("{INFO} used_memory:30 {changes}").replace(' ', "\r\n");
         let status = ServerStatus::parse(&info, MARKER, &BTreeMap::new()).unwrap();
         assert_eq!(status.find_obstacle(primary_limit).is_some(), expected, "{changes}");
+        let limit = if expected { primary_limit.unwrap() } else { status.max_memory };
+        assert_eq!(status.max_memory_for_promotion(primary_limit), limit, "{changes}");
     }
 }
 
@@ -103,6 +107,41 @@ fn failed_save_is_an_obstacle_only_if_it_stops_writes() {
         ]);
         let status = ServerStatus::parse(&info, MARKER, &config).unwrap();
         assert_eq!(status.find_obstacle(None).is_some(), expected, "{changes} {config:?}");
+    }
+}
+
+#[test]
+fn primary_that_cannot_save_hands_over_once_its_standby_has_all_writes() {
+    let parse = |changes: &str| {
+        let info = format!("{INFO} role:master aof_enabled:1 aof_last_write_status:err {changes}");
+        ServerStatus::parse(&info.replace(' ', "\r\n"), MARKER, &BTreeMap::new()).unwrap()
+    };
+    let first = WriteRefusal::track(None, &parse(""));
+    for (changes, limit, expected) in [
+        ("master_repl_offset:514", Duration::ZERO, true),
+        ("", Duration::MAX, false),
+        ("slave0:state=online,offset=499,lag=0", Duration::ZERO, false),
+        ("slave0:state=online,offset=500,lag=9", Duration::ZERO, false),
+        ("aof_last_write_status:ok", Duration::ZERO, false),
+        ("role:slave", Duration::ZERO, false),
+    ] {
+        let status = parse(changes);
+        let refusal = WriteRefusal::track(first, &status);
+        let hands_over = refusal.is_some_and(|refusal| refusal.needs_handover(&status, limit));
+        assert_eq!(hands_over, expected, "{changes}");
+    }
+}
+
+#[test]
+fn permissions_block_a_failover_only_if_the_promotion_would_fail() {
+    let (denied, missing) = (Some(Errno::EACCES), Some(Errno::ENOENT));
+    for (errors, expected) in [
+        ([denied, None], false),
+        ([None, missing], false),
+        ([denied, missing], true),
+        ([None, denied], true),
+    ] {
+        assert_eq!(crate::is_record_unwritable(errors), expected, "{errors:?}");
     }
 }
 

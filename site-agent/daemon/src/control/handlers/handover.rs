@@ -121,7 +121,11 @@ impl RequestContext<'_> {
             let state = self.capture_snapshot(EligibilityScope::None).await?;
             let ticket = state.member_state.ticket(name.as_str());
             reject_stopping_target(ticket, to)?;
-            let mut obstacle = ticket.and_then(|t| state.handover_blocker(t, to));
+            let mut obstacle = ticket.and_then(|t| {
+                state
+                    .handover_blocker(t, to)
+                    .or_else(|| state.replication_blocker(t, to?, |_| true))
+            });
             // Also ask the local cluster directly, because this site's published report may not
             // show a maintenance that has just started.
             if obstacle.is_none()

@@ -1,0 +1,35 @@
+//! Paris has the primary, and rome has a standby within `max-loss`.
+
+use tierce_ticket::data::{CopyRole, Position, ReplicationState, TimelineFork};
+use tierce_ticket::ids::CopyName;
+
+use super::{ViewFixture, member_name};
+
+#[test]
+fn move_waits_for_a_disconnected_standby_and_plan_shows_its_failure() {
+    let mut fixture = ViewFixture::new();
+    fixture.grant_web_ticket(fixture.paris_session);
+    let (paris, rome) = (member_name("paris"), member_name("rome"));
+    let snapshot = &fixture.snapshot;
+    let mut ticket = snapshot.member_state.ticket("web").unwrap().clone();
+    for (streaming, error, primary_stuck, expected) in [
+        (true, Some("other"), false, (false, false)),
+        (false, None, false, (true, false)),
+        (false, Some("refused"), false, (true, true)),
+        (false, Some("refused"), true, (false, false)),
+    ] {
+        let mut data = ReplicationState { primary_stuck, ..ReplicationState::default() };
+        let from = Position { timeline: 1, offset: 0 };
+        data.forks.push(TimelineFork { copy: CopyName::from(&paris), from, timeline: 2 });
+        data.ceiling.enforced = true;
+        let report = &mut data.copies.entry(CopyName::from(&rome)).or_default().report;
+        report.role = CopyRole::Standby;
+        report.position = Some(Position { timeline: 2, offset: 0 });
+        report.streaming = streaming;
+        report.driver_error = error.map(str::to_owned);
+        ticket.data = Some(data.into());
+        let waits = snapshot.replication_blocker(&ticket, &rome, |_| true).is_some();
+        let refusal = snapshot.plan_view(&ticket, Some(&rome)).refusal;
+        assert_eq!((waits, refusal.is_some()), expected, "{:?}", ticket.data);
+    }
+}

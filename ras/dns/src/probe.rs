@@ -29,6 +29,7 @@ pub struct QueryResponse {
     pub authoritative: bool,
     /// Records of the answer section.
     pub records: Vec<Record>,
+    pub authorities: Vec<Record>,
     /// Set if the UDP response was truncated and the query was repeated over TCP.
     pub over_tcp: bool,
     pub elapsed: Duration,
@@ -113,6 +114,7 @@ async fn query_with_tcp_fallback(
         code: response.response_code,
         authoritative: response.authoritative,
         records: response.answers,
+        authorities: response.authorities,
         over_tcp,
         elapsed: started.elapsed(),
     })

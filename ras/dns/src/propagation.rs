@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::error::DnsError;
 use crate::fence::{DnsTerm, FenceRecord};
 use crate::limits::{INITIAL_PROPAGATION_POLL_DELAY, MAX_PROPAGATION_POLL_DELAY, QUERY_TIMEOUT};
-use crate::message::{extract_fence, has_same_data};
+use crate::message::{extract_fence, has_same_data, reject_child_zone};
 use crate::probe::{QueryResponse, extract_addresses, query};
 use crate::settings::{Settings, ValidatedNames};
 
@@ -60,7 +60,7 @@ pub struct PropagationResult {
 /// # Errors
 ///
 /// Fails if the names or the fence record are invalid, or if the server gives no authoritative
-/// response in time.
+/// response in time. Also fails if the response comes from a subzone.
 pub async fn query_served_records(
     server: SocketAddr,
     settings: &Settings,
@@ -93,6 +93,10 @@ async fn query_fence_and_addresses(
     )?;
     let (fence, v4, v6) =
         (require_authoritative(fence)?, require_authoritative(v4)?, require_authoritative(v6)?);
+    // A server that also has the subzone answers from it, and with authority.
+    for name in [&names.service_name, &names.fence_record_name] {
+        reject_child_zone(server, &fence.authorities, &names.zone, name)?;
+    }
     let mut observed = extract_fence(&names.fence_record_name, &fence.records);
     if observed.is_err() {
         let deadline = Instant::now() + QUERY_TIMEOUT;

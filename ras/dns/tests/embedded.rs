@@ -354,3 +354,19 @@ async fn name_server_survives_garbage_over_udp_and_tcp() {
     .unwrap();
     unsigned_update(server, 0, 1).apply(test_deadline()).await.unwrap();
 }
+
+#[tokio::test]
+async fn answer_from_a_subzone_is_not_taken_for_a_name_without_holder() {
+    let server = spawn_name_server().await.local_addr();
+    let settings = tierce_dns::Settings {
+        primary: tierce_dns::Primary::server(server, None),
+        verify_servers: Vec::new(),
+        zone: dns_name("test."),
+        name: dns_name("www.demo.test."),
+        addrs: vec![site_address(0)],
+        ttl: 1,
+        site: site_name(0),
+    };
+    let error = tierce_dns::query_primary(&settings, test_deadline()).await.unwrap_err();
+    assert!(error.to_string().contains("is in the zone demo.test."), "{error}");
+}

@@ -11,11 +11,10 @@ use nix::sys::statvfs::statvfs;
 use tierce_api::check::Check;
 use tierce_api::control::{ResourceState, RouteView};
 use tierce_api::finding::{Cause, Finding};
-use tierce_config::Config;
+use tierce_config::{Config, TicketConfig};
 use tierce_executor::AgentName;
-use tierce_executor::unit_names::resolve_unit_name;
 use tierce_gate::Gate;
-use tierce_gate::vip::VipManager;
+use tierce_gate::vip::{VipError, VipManager};
 use tierce_handover::has_failed_start;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::ids::{MemberName, Term};
@@ -23,6 +22,7 @@ use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::Fault;
 
 use crate::capabilities::missing_resource_reason;
+use crate::duplicates::describe_duplicated_units;
 use crate::format::format_duration;
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 
@@ -187,15 +187,7 @@ pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
             .flatten();
         messages.extend(problems.map(|message| format!("{ticket}: {message}")));
     }
-    // `Config::load` cannot check this, because an emergency stop must not wait for unit files.
-    let mut owners = BTreeMap::new();
-    for resource in config.tickets.iter().flat_map(|ticket| &ticket.resources) {
-        if let Some(unit) = resolve_unit_name(&resource.agent)
-            && let Some(other) = owners.insert(unit, &resource.id)
-        {
-            messages.push(format!("{other} and {} manage the same unit; keep one", resource.id));
-        }
-    }
+    messages.extend(describe_duplicated_units(config));
     messages.dedup();
     messages
 }
@@ -264,37 +256,52 @@ pub(crate) fn find_missing_prerequisites(
             );
         }
     }
-    for (ticket, warning) in
-        links.and_then(|vip| route_loss_warnings(config, vip)).unwrap_or_default()
-    {
+    for (ticket, warning) in route_loss_warnings(&config.tickets, links) {
         by_ticket.entry(ticket).or_default().route_loss_warning = Some(warning);
     }
     by_ticket
 }
 
 /// The kernel deletes an interface's IPv4 routes with its last IPv4 address. Returns a warning for
-/// each ticket whose address can be that one, or `None` if the addresses cannot be listed.
-fn route_loss_warnings(config: &Config, vip: &mut VipManager) -> Option<BTreeMap<String, Finding>> {
-    let services = || config.tickets.iter().flat_map(|t| t.addresses.iter().map(move |a| (t, a)));
-    let mut own = vip.list_addresses().ok()?;
-    own.retain(|a| a.ip.is_ipv4() && services().all(|(_, service)| service.ip != a.ip));
-    let mut warnings = BTreeMap::new();
-    for (ticket, address) in services() {
-        if let Some(name) = &address.interface
-            && address.ip.is_ipv4()
-            && let Ok(link) = vip.find_link(name)
-            && link.is_up()
-            && !own.iter().any(|a| a.is_on(link))
-        {
-            let text = format!(
-                "{name} has no IPv4 address of its own, so it loses its routes when {} stops",
-                ticket.name
-            );
-            let next = remedy!("configure one permanently; 127.0.0.2/32 with scope host is enough");
-            warnings.insert(ticket.name.clone(), Finding::site_fault(text, next));
-        }
+/// each ticket whose address can be that one, or for which netlink gives no answer.
+fn route_loss_warnings(
+    tickets: &[TicketConfig],
+    mut links: Option<&mut VipManager>,
+) -> BTreeMap<String, Finding> {
+    let services = || tickets.iter().flat_map(|t| t.addresses.iter().map(move |a| (t, a)));
+    let mut own = links.as_mut().and_then(|vip| vip.list_addresses().ok());
+    if let Some(own) = &mut own {
+        own.retain(|a| a.ip.is_ipv4() && services().all(|(_, service)| service.ip != a.ip));
     }
-    Some(warnings)
+    let mut warnings = BTreeMap::new();
+    for (ticket, address) in services().filter(|(_, address)| address.ip.is_ipv4()) {
+        let Some(name) = &address.interface else { continue };
+        let ticket = &ticket.name;
+        let warning = match (links.as_mut().map(|vip| vip.find_link(name)), &own) {
+            (Some(Err(VipError::NoInterface(_))), _) => continue,
+            (Some(Ok(link)), Some(own)) => {
+                if !link.is_up() || own.iter().any(|a| a.is_on(link)) {
+                    continue;
+                }
+                Finding::site_fault(
+                    format!(
+                        "{name} has no IPv4 address of its own, so it loses its routes when \
+                         {ticket} stops"
+                    ),
+                    remedy!("configure one permanently; 127.0.0.2/32 with scope host is enough"),
+                )
+            }
+            _ => Finding::site_fault(
+                format!(
+                    "netlink has failed, so it is unknown whether {name} keeps its routes when \
+                     {ticket} stops"
+                ),
+                remedy!("check that it has an address of its own: ip -4 address show {name}"),
+            ),
+        };
+        warnings.insert(ticket.clone(), warning);
+    }
+    warnings
 }
 
 #[cfg(test)]
@@ -302,6 +309,14 @@ mod tests {
     use tierce_api::control::RoutePeer;
 
     use super::*;
+
+    #[test]
+    fn netlink_failure_does_not_hide_the_risk_of_route_loss() {
+        let address = serde_json::json!({"ip": "192.0.2.1", "interface": "eth1"});
+        let ticket = serde_json::json!({"name": "web", "address": [address]});
+        let warnings = route_loss_warnings(&[serde_json::from_value(ticket).unwrap()], None);
+        assert!(warnings["web"].text.contains("unknown whether eth1"), "{warnings:?}");
+    }
 
     #[test]
     fn advice_for_disabled_ipv6_survives_redaction() {

@@ -45,6 +45,7 @@ mod comparison;
 mod control;
 mod copy_facts;
 mod data;
+mod duplicates;
 mod early;
 mod endpoint_report;
 mod format;

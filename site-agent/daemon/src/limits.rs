@@ -190,6 +190,8 @@ pub const DEFAULT_MAX_DISK_STALL: Duration = Duration::from_secs(30);
 pub const BACKGROUND_WRITE_WAIT: Duration = Duration::from_millis(50);
 /// How long a reload waits for its file and the routes' keys. No ticket starts meanwhile.
 pub(crate) const RELOAD_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a reload waits for unit files and agents' metadata, to rule out duplicate resources.
+pub(crate) const RELOAD_DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a reload waits for the addresses of the members' new names.
 pub(crate) const RELOAD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reload waits for the ledger to record new service addresses.

@@ -21,6 +21,7 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, read, write};
+use tierce_containment::ProcessStat;
 use tierce_sys::clock::boottime;
 use tierce_sys::process::open_pidfd;
 use tokio::time::{sleep, timeout};
@@ -125,15 +126,15 @@ impl OrphanedAction {
         let orphan = Self {
             resource,
             pid: Pid::from_raw(pid),
-            process_start_ticks: parse_start_ticks(stat)?,
+            process_start_ticks: ProcessStat::parse(stat.as_bytes())?.start_ticks,
             deadline,
         };
         Some((orphan, node))
     }
 
     fn is_running(&self) -> bool {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        parse_start_ticks(&stat) == Some(self.process_start_ticks)
+        ProcessStat::read(self.pid.as_raw())
+            .is_some_and(|stat| stat.is_alive && stat.start_ticks == self.process_start_ticks)
     }
 
     /// Kills the action at its deadline or when `cancel` completes, as its parent would have.
@@ -170,15 +171,6 @@ impl OrphanedAction {
     }
 }
 
-/// Returns the start time, which is the 22nd field of `/proc/PID/stat`, or `None` for a zombie.
-/// Fields are counted from the last `)`, because the process name in the second field may contain
-/// spaces and parentheses.
-fn parse_start_ticks(stat: &str) -> Option<u64> {
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let is_alive = !fields.starts_with(['Z', 'X']);
-    fields.split(' ').nth(19)?.trim().parse().ok().filter(|_| is_alive)
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)] // test code
 mod tests {
@@ -200,12 +192,10 @@ mod tests {
     #[test]
     fn stat_parser_handles_spaces_and_parentheses_in_name() {
         let fields = (4..=25).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
-        assert_eq!(parse_start_ticks(&format!("7 (a) b (c) S {fields}\n")), Some(22));
-        assert_eq!(
-            parse_start_ticks(&format!("7 (a) b (c) Z {fields}\n")),
-            None,
-            "a zombie is not running"
-        );
+        for (state, is_alive) in [('S', true), ('Z', false)] {
+            let stat = ProcessStat::parse(format!("7 (a) b (c) {state} {fields}\n").as_bytes());
+            assert_eq!(stat, Some(ProcessStat { start_ticks: 22, is_alive }));
+        }
     }
 
     #[test]

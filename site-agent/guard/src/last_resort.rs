@@ -18,12 +18,13 @@ use crate::core::{ResetReason, Term, Ticket};
 use crate::limits::MAX_PROCESS_GROUPS;
 use crate::sys;
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 use thiserror::Error;
+use tierce_containment::ProcessStat;
 use tierce_sbd::core::format::MailboxCommand;
 
 const DEFAULT_WATCHDOG_PATH: &str = "/dev/watchdog";
@@ -162,20 +163,8 @@ impl ProcessGroup {
     }
 }
 
-/// Field 22 of `/proc/PID/stat`, read without allocating.
 fn read_process_start_time(pid: i32) -> Option<u64> {
-    let mut path = [0u8; 32];
-    let unused = {
-        let mut cursor = &mut path[..];
-        write!(cursor, "/proc/{pid}/stat").ok()?;
-        cursor.len()
-    };
-    let path = std::str::from_utf8(&path[..32 - unused]).ok()?;
-    let mut bytes = [0u8; 1024];
-    let len = File::open(path).ok()?.read(&mut bytes).ok()?;
-    let fields_start = bytes[..len].iter().rposition(|byte| *byte == b')')? + 2;
-    let text = std::str::from_utf8(bytes.get(fields_start..len)?).ok()?;
-    text.split(' ').nth(19)?.parse().ok()
+    Some(ProcessStat::read(pid)?.start_ticks)
 }
 
 #[derive(Debug)]

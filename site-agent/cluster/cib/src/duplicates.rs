@@ -2,6 +2,7 @@
 //! such a service would run on two nodes, and one's stop would end the other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::agents::{InstalledAgents, primitive_resources};
 use crate::ids::IdIndex;
@@ -15,6 +16,27 @@ pub struct ServiceIdentity<'a> {
     /// A unit, or the full name of an OCF agent.
     pub name: String,
     parameters: BTreeSet<(&'a str, &'a str)>,
+}
+
+/// A primitive of a CIB, or a resource of `agent.toml`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ResourceDefinition<'a> {
+    pub id: &'a str,
+    /// The full name, such as `ocf:heartbeat:IPaddr2`.
+    pub agent: String,
+    pub parameters: BTreeSet<(&'a str, &'a str)>,
+}
+
+#[derive(Debug)]
+pub struct DuplicatedService<'a> {
+    name: String,
+    ids: Vec<&'a str>,
+}
+
+impl fmt::Display for DuplicatedService<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} manage the same service {}", self.ids.join(" and "), self.name)
+    }
 }
 
 /// Returns the unit of an agent such as `lsb:web`, without `.service`. An OCF agent has none.
@@ -31,26 +53,76 @@ pub fn normalize_unit_name(agent: &str) -> Option<&str> {
 /// All parameters count, because agents overstate `unique`: `Route` declares it of a destination,
 /// which two tables may share. Without a unique parameter, the id may tell two services apart.
 fn identify_service<'a>(
-    resource: &Resource<'a>,
-    ids: &IdIndex<'a>,
+    resource: &ResourceDefinition<'a>,
     installed: &InstalledAgents,
 ) -> Option<ServiceIdentity<'a>> {
-    let agent = resource.full_agent_name()?;
-    let mut parameters = BTreeSet::new();
-    if let Some(unit) = normalize_unit_name(&agent) {
-        let name = installed.unit_by_agent.get(&agent).map_or(unit, String::as_str).to_owned();
-        return Some(ServiceIdentity { name, parameters });
+    let ResourceDefinition { agent, parameters, .. } = resource;
+    if let Some(unit) = normalize_unit_name(agent) {
+        let name = installed.unit_by_agent.get(agent).map_or(unit, String::as_str).to_owned();
+        return Some(ServiceIdentity { name, parameters: BTreeSet::new() });
     }
-    let known = installed.parameters_by_agent.get(&agent).filter(|_| agent.starts_with("ocf:"))?;
+    let known = installed.parameters_by_agent.get(agent).filter(|_| agent.starts_with("ocf:"))?;
+    let has_unique =
+        known.iter().any(|p| p.unique && parameters.iter().any(|(name, _)| p.name == *name));
+    has_unique.then(|| ServiceIdentity { name: agent.clone(), parameters: parameters.clone() })
+}
+
+fn group_by_service<'a>(
+    resources: &[ResourceDefinition<'a>],
+    installed: &InstalledAgents,
+) -> BTreeMap<ServiceIdentity<'a>, Vec<&'a str>> {
+    let mut ids: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for resource in resources {
+        if let Some(service) = identify_service(resource, installed) {
+            ids.entry(service).or_default().push(resource.id);
+        }
+    }
+    ids
+}
+
+/// Compares counts, so that existing duplicates can be renamed, edited and removed.
+pub fn find_newly_duplicated_services<'a>(
+    old: &[ResourceDefinition<'a>],
+    new: &[ResourceDefinition<'a>],
+    installed: &InstalledAgents,
+) -> Vec<DuplicatedService<'a>> {
+    let before = group_by_service(old, installed);
+    let mut duplicates = Vec::new();
+    for (service, ids) in group_by_service(new, installed) {
+        if ids.len() > before.get(&service).map_or(1, Vec::len)
+            && !before.values().any(|known| *known == ids)
+        {
+            duplicates.push(DuplicatedService { name: service.name, ids });
+        }
+    }
+    duplicates
+}
+
+/// Returns `None` if the parameters depend on a rule or on a missing set.
+fn constant_parameters<'a>(
+    resource: &Resource<'a>,
+    ids: &IdIndex<'a>,
+) -> Option<BTreeSet<(&'a str, &'a str)>> {
+    let mut parameters = BTreeSet::new();
     let inherited = std::iter::successors(resource.element.parent(), |e| e.parent())
         .flat_map(|e| e.children_named("instance_attributes"));
     for set in resource.attribute_sets("instance_attributes").chain(inherited) {
         let set = ids.resolve_ref(set).filter(|set| set.child("rule").is_none())?;
         parameters.extend(pairs_in_set(set, ids));
     }
-    let has_unique =
-        known.iter().any(|p| p.unique && parameters.iter().any(|(name, _)| p.name == *name));
-    has_unique.then_some(ServiceIdentity { name: agent, parameters })
+    Some(parameters)
+}
+
+fn primitive_definitions(doc: &Document) -> Vec<ResourceDefinition<'_>> {
+    let ids = IdIndex::new(doc);
+    let mut definitions = Vec::new();
+    for resource in primitive_resources(doc, &ids) {
+        if let Some((id, agent)) = resource.element.id().zip(resource.full_agent_name()) {
+            let parameters = constant_parameters(&resource, &ids).unwrap_or_default();
+            definitions.push(ResourceDefinition { id, agent, parameters });
+        }
+    }
+    definitions
 }
 
 /// Groups the primitives' ids. Leaves out those whose service `installed` does not identify.
@@ -58,35 +130,22 @@ pub fn primitives_by_service<'a>(
     doc: &'a Document,
     installed: &InstalledAgents,
 ) -> BTreeMap<ServiceIdentity<'a>, Vec<&'a str>> {
-    let ids = IdIndex::new(doc);
-    let mut primitives: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for resource in primitive_resources(doc, &ids) {
-        if let Some(service) = identify_service(&resource, &ids, installed) {
-            primitives.entry(service).or_default().extend(resource.element.id());
-        }
-    }
-    primitives
+    group_by_service(&primitive_definitions(doc), installed)
 }
 
-/// Compares counts, so that existing duplicates can be renamed, edited and removed.
-pub fn find_new_duplicates<'a>(
-    old: &'a Document,
-    new: &'a Document,
+/// Applies [`find_newly_duplicated_services`] to a change of a CIB.
+pub fn find_new_duplicates(
+    old: &Document,
+    new: &Document,
     installed: &InstalledAgents,
 ) -> Vec<Problem> {
-    let before = primitives_by_service(old, installed);
+    let (before, after) = (primitive_definitions(old), primitive_definitions(new));
     let mut problems = Vec::new();
-    for (service, ids) in primitives_by_service(new, installed) {
-        let is_last = |e: &Element<'_>| e.name() == "primitive" && e.id() == ids.last().copied();
-        if ids.len() > before.get(&service).map_or(1, Vec::len)
-            && !before.values().any(|known| *known == ids)
-            && let Some(element) = new.root().descendants().find(is_last)
-        {
-            let message = format!(
-                "{} manage the same service {}, so it could run on several nodes at once",
-                ids.join(" and "),
-                service.name
-            );
+    for duplicate in find_newly_duplicated_services(&before, &after, installed) {
+        let last = duplicate.ids.last().copied();
+        let is_last = |e: &Element<'_>| e.name() == "primitive" && e.id() == last;
+        if let Some(element) = new.root().descendants().find(is_last) {
+            let message = format!("{duplicate}, so it could run on several nodes at once");
             let hint = "keep one resource for it; use a clone to run it on several nodes";
             problems.push(Problem::new(element, message, hint.to_owned()));
         }
@@ -98,6 +157,13 @@ pub fn find_new_duplicates<'a>(
 mod tests {
     use super::*;
     use crate::agents::AgentParameter;
+
+    #[test]
+    fn problem_of_a_generated_element_names_no_line() {
+        let doc = Document::new("cib");
+        let text = Problem::new(doc.root(), "is a duplicate", "").to_string();
+        assert!(text.starts_with("<cib"), "{text}");
+    }
 
     #[test]
     fn added_aliases_and_identical_ocf_resources_are_duplicates() {

@@ -26,11 +26,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Agent;
-use super::config_loader::{find_duplicated_service, find_unreachable_member, load_config};
+use super::config_loader::{find_unreachable_member, load_config};
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
+use crate::duplicates::reject_new_duplicates;
 use crate::endpoint_report::find_address_conflicts;
 use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
@@ -172,7 +173,7 @@ impl Agent {
         }
         let reasons = self.renew_while(Box::pin(find_unannounceable_routes(&old, &new))).await;
         refused.extend(reasons);
-        refused.extend(self.renew_while(Box::pin(find_duplicated_service(&old, &new))).await);
+        refused.extend(self.renew_while(Box::pin(reject_new_duplicates(&old, &new))).await.err());
         if !refused.is_empty() {
             return Err(ReloadError::UnsupportedChanges(refused));
         }

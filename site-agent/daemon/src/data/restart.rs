@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tierce_containment::ProcessStat;
 use tierce_sys::clock::boottime;
 
 use super::driver::DataDriver;
@@ -13,9 +14,7 @@ const MILLIS_PER_TICK: u64 = 10;
 
 /// Returns milliseconds since boot, rounded down.
 fn read_process_start(pid: i32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let ticks: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
-    Some(ticks * MILLIS_PER_TICK)
+    Some(ProcessStat::read(pid)?.start_ticks * MILLIS_PER_TICK)
 }
 
 fn have_all_started_after(pids: &[i32], millis: u64) -> bool {

@@ -21,6 +21,7 @@ case $1 in
 start) [ -z "$TIERCE_TRIAL" ] || sh -e "$OCF_RESKEY_script" || exit 1; touch "$state" ;;
 stop) rm -f "$state" ;;
 monitor) [ -e "$state" ] || exit 7 ;;
+meta-data) echo '<resource-agent name="service"><parameters/><actions/></resource-agent>' ;;
 esac
 "#;
 const PSQL_COMMAND_PREFIX: &str = "psql -h @pg -U postgres -AtXc";

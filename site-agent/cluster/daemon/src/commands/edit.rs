@@ -203,7 +203,13 @@ pub fn replace_ticket(old: &Document, id: &str, ticket: &str) -> Result<Document
         {
             if is_granted(previous) != is_granted(ticket) {
                 let reason = format!("this site holds only one of {previous} and {ticket}");
-                let next = remedy!("bring both to one site first, with {}", Verb::TicketsMove);
+                // The CIB does not tell whether another site holds a ticket.
+                let absent = if is_granted(ticket) { previous } else { ticket };
+                let next = remedy!(
+                    "bring {absent} here first: with {} if it is free, or else with {}",
+                    Verb::TicketsGrant,
+                    Verb::TicketsMove
+                );
                 return Err(CommandError::Forbidden(Diagnosis::new(reason).with_remedy(next)));
             }
             new.set_attr(constraint.node_id(), "ticket", ticket);
@@ -379,6 +385,16 @@ mod tests {
             .map(|(_, value)| value)
             .collect::<Vec<_>>()
             .join(" "))
+    }
+
+    #[test]
+    fn refused_replacement_suggests_a_grant_of_the_absent_ticket() {
+        let xml = "<cib><configuration><resources><primitive id='a'/></resources><constraints>
+            <rsc_ticket id='c' rsc='a' ticket='old'/></constraints></configuration>
+            <status><tickets><ticket_state id='old' granted='true'/></tickets></status></cib>";
+        let error = replace_ticket(&Document::parse(xml).unwrap(), "a", "new").err();
+        let text = format!("{error:?}");
+        assert!(text.contains("bring new here") && text.contains("tickets grant"), "{text}");
     }
 
     #[test]

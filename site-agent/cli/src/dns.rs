@@ -41,7 +41,7 @@ pub(crate) struct DnsArgs {
 enum DnsCommand {
     /// Shows which site each DNS name points to. This is the default.
     Show(DnsNameSelection),
-    /// Tests everything that a failover needs from the name servers, including an update. Changes
+    /// Tests the access that a failover needs to the name servers, including an update. Changes
     /// no record.
     Test(DnsNameSelection),
 }
@@ -231,8 +231,8 @@ fn run_preflight_checks(
     if ctx.out.is_machine_readable() {
         let tickets: Vec<Value> =
             names.iter().zip(&results).map(|(n, f)| preflight_to_json(n, f)).collect();
-        let writable = results.iter().flatten().all(|f| f.severity != Severity::Error);
-        ctx.out.print_serialized(&json!({ "writable": writable, "names": tickets }))?;
+        let permitted = results.iter().flatten().all(|f| f.severity != Severity::Error);
+        ctx.out.print_serialized(&json!({ "permitted": permitted, "names": tickets }))?;
     } else {
         let parts =
             names.iter().zip(&results).map(|(n, f)| format_preflight(n, f, ctx.out.uses_colour()));
@@ -241,7 +241,7 @@ fn run_preflight_checks(
     Ok(preflight_exit_code(&results))
 }
 
-/// Returns 0 if every name is writable, 69 if the only errors are unreachable servers, and 1
+/// Returns 0 if every name passes, 69 if the only errors are unreachable servers, and 1
 /// otherwise.
 fn preflight_exit_code(results: &[Vec<CheckResult>]) -> Exit {
     let mut errors = results.iter().flatten().filter(|f| f.severity == Severity::Error).peekable();
@@ -269,7 +269,10 @@ fn format_preflight(name: &TicketDnsName, results: &[CheckResult], colour: bool)
     let primary = name.settings.primary.endpoint();
     let error = results.iter().find(|f| f.severity == Severity::Error);
     let mut out = match error {
-        None => format!("{subject}: a switch can write this name at {primary}\n\n"),
+        None => format!(
+            "{subject}: {primary} permits updates of this name\n\
+             The test stores nothing. Status shows whether the holder's real update has failed.\n\n"
+        ),
         Some(f) => format!(
             "{subject}: a switch can NOT write this name: {}\n\n",
             escape_controls(&f.message)
@@ -393,7 +396,7 @@ pub(crate) fn describe_sync_with_primary(
         (Ok(ServedRecords { cname: Some(target), .. }), _) => {
             return (format!("CNAME to {target}"), Tone::Bad);
         }
-        (Ok(ServedRecords { fence: None, .. }), _) => ("no holder yet", Tone::Plain),
+        (Ok(ServedRecords { fence: None, .. }), _) => ("not written", Tone::Plain),
         (Ok(served), _) if served.addresses.is_empty() => ("NO ADDRESS", Tone::Bad),
         (Ok(ServedRecords { fence: Some(fence), addresses, .. }), _)
             if fence.site == settings.site

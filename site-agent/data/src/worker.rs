@@ -23,6 +23,8 @@ const BUSY_AFTER: Duration = Duration::from_secs(4);
 const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for a demotion that needs no disk.
 const STUCK_DEMOTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// A busy store with a write limit cancels a preparation at each poll.
+const MAX_PREPARATION_RETRIES: u32 = 2;
 
 /// An action cancels those of a lower priority, and waits for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,10 +154,18 @@ impl Worker {
             self.last_demotion_at.update(|last| last.max(request.issued_at));
             self.demotion_deadline.set(request.deadline);
         }
+        let mut retries = 0;
         loop {
             match self.actions.run(priority, self.dispatch(request, deadline)).await {
                 Some(result) => return result,
                 None if is_demotion => {}
+                // Otherwise the rest of its work would happen while clients cannot write.
+                None if priority == Priority::Preparation
+                    && self.last_demotion_at.get() < request.issued_at
+                    && retries < MAX_PREPARATION_RETRIES =>
+                {
+                    retries += 1;
+                }
                 None if priority == Priority::Background => return Ok(Response::Done),
                 None => bail!("a more urgent action has cancelled it"),
             }

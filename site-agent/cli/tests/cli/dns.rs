@@ -103,12 +103,12 @@ fn writable_name_passes_test_and_shows_holder() {
     let file = fixture.config_path();
     let run = run_tierce(&["dns", "test", "web", "--config", &file]).assert_success();
     assert!(
-        run.stdout.starts_with("web (www.demo.test.): a switch can write this name"),
+        run.stdout.starts_with("web (www.demo.test.): ") && run.stdout.contains("permits updates"),
         "{run:#?}"
     );
     let json =
         run_tierce(&["-o", "json", "dns", "test", "--config", &file]).assert_success().parse_json();
-    assert_eq!(json["writable"], true);
+    assert_eq!(json["permitted"], true);
     let findings = json["names"][0]["findings"].as_array().unwrap();
     assert!(findings.iter().any(|f| f["check"] == "write" && f["severity"] == "ok"), "{json:#}");
 

@@ -212,16 +212,21 @@ impl AgentSnapshot {
         )
     }
 
-    /// Returns the site's finding that its nodes would start nothing under this ticket.
-    fn unfit_nodes_finding(&self, ticket: &Ticket, site: &MemberName) -> Option<&Finding> {
+    /// Ignores the findings of a site without a session, because they are stale.
+    fn reported_site_finding(
+        &self,
+        ticket: &Ticket,
+        site: &MemberName,
+        cause: Cause,
+    ) -> Option<&Finding> {
         let local = &self.local.runner.findings;
         let findings = if *site == self.member_state.local_name {
             local
         } else {
             self.member_state.live_site_findings.get(site)?
         };
-        let mut unfit = findings.iter().filter(|finding| finding.cause == Cause::StandbyUnfit);
-        unfit.find(|finding| finding.ticket.as_deref() == Some(ticket.name.as_str()))
+        let mut matching = findings.iter().filter(|finding| finding.cause == cause);
+        matching.find(|finding| finding.ticket.as_deref() == Some(ticket.name.as_str()))
     }
 
     fn predicted_refusal(
@@ -259,7 +264,7 @@ impl AgentSnapshot {
     }
 
     /// Returns a finding if the sites' reports show that the holder would not stop the service, or
-    /// that `to` could not run it. A site that has reported nothing is no obstacle.
+    /// that `to` could not serve it. A site that has reported nothing is no obstacle.
     pub(crate) fn handover_blocker(
         &self,
         ticket: &Ticket,
@@ -271,6 +276,9 @@ impl AgentSnapshot {
             return Some(unmanaged_resource_finding(from));
         }
         let to = to?;
+        if let Some(finding) = self.reported_site_finding(ticket, from, Cause::NameNotWritten) {
+            return Some(finding.clone());
+        }
         if let Some(finding) = self.promotion_blocker(ticket, to) {
             return Some(finding);
         }
@@ -278,7 +286,8 @@ impl AgentSnapshot {
             .current_fault(ticket, to)
             .filter(|f| f.term().is_none() && f.cause != Cause::Starting)
             .map(|f| f.reason);
-        let (reason, remedy) = match (fault, self.unfit_nodes_finding(ticket, to)) {
+        let unfit_nodes = self.reported_site_finding(ticket, to, Cause::StandbyUnfit);
+        let (reason, remedy) = match (fault, unfit_nodes) {
             (None, Some(nodes)) => (nodes.text.clone(), remedy!("at {to}: {}", nodes.remedy)),
             (fault, _) => {
                 let Some(reason) = fault.or_else(|| self.no_resources_reason(ticket, to)) else {

@@ -8,7 +8,8 @@ use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::data::{
-    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy, StoreHealth,
+    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy,
+    ReplicationState, StoreHealth, Unit,
 };
 use tierce_ticket::ids::{CopyName, MemberName, TicketName};
 use tierce_ticket::registry::{ActiveGrant, Ownership};
@@ -226,7 +227,25 @@ impl RequestContext<'_> {
         let op = Box::new(DataOp::PrepareMove { to: to.clone() });
         self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str())).await?;
         let mut progress_due = Instant::now() + PROGRESS_MESSAGE_INTERVAL;
-        while Instant::now() < deadline && is_preparing().await == Some(true) {
+        let is_behind = |data: &ReplicationState| {
+            data.copies_at_sites([to])
+                .iter()
+                .all(|copy| data.reported_offset(copy) < initial_offset)
+        };
+        // A stalled asynchronous copy stays eligible, and can still say that it streams. A store
+        // that counts time has no offsets that would show this.
+        let may_be_stalled = async || {
+            prepared_since.elapsed() < SUCCESSOR_CATCH_UP_TIMEOUT
+                && read_data().await.is_some_and(|data| {
+                    !data.max_loss.is_zero()
+                        && data.max_loss.unit() != Unit::Time
+                        && is_behind(&data)
+                })
+        };
+        while Instant::now() < deadline
+            && let Some(is_preparing) = is_preparing().await
+            && (is_preparing || may_be_stalled().await)
+        {
             if Instant::now() >= progress_due {
                 progress_due += PROGRESS_MESSAGE_INTERVAL;
                 let text = format!("the primary of {name} prepares the move; clients still write");
@@ -235,14 +254,11 @@ impl RequestContext<'_> {
             sleep(COPY_FAST_POLL_INTERVAL / 4).await;
         }
         if prepared_since.elapsed() >= SUCCESSOR_CATCH_UP_TIMEOUT
-            && let Some(data) = read_data().await
-            && data
-                .copies_at_sites([to])
-                .iter()
-                .all(|copy| data.reported_offset(copy) < initial_offset)
+            && read_data().await.is_some_and(|data| is_behind(&data))
         {
             let message = format!("the copy at {to} does not catch up with the primary");
-            let next = remedy!("look for a long statement or a lock at {to}, and try again");
+            let next =
+                remedy!("look for a long statement, a lock or a pause at {to}, and try again");
             return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
         }
         Ok(())

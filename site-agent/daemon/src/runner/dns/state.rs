@@ -8,7 +8,7 @@ use std::time::Duration;
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::DnsConfig;
 use tierce_dns::limits::ROUTE53_PROPAGATION_DELAY;
-use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, ServedRecords};
+use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, ResponseCode, ServedRecords};
 use tierce_remedy::{Diagnose, Remedy, Tierce, remedy};
 use tierce_ticket::ids::Term;
 use tierce_ticket::report::Fault;
@@ -260,7 +260,7 @@ pub struct DnsStatus {
     pub in_sync: BTreeMap<DnsEndpoint, bool>,
     /// The holder's worst problem, or the reason that a standby could not take the ticket over.
     pub fault: Option<Fault>,
-    /// A problem of a standby that must not keep it from taking the ticket over.
+    /// A problem that may block a planned move, but never a takeover.
     pub finding: Option<Finding>,
     /// At a standby, the highest term among the fence records, with the name of its record.
     pub newest_fence: Option<(DnsTerm, String)>,
@@ -406,6 +406,34 @@ impl TicketNames {
         errors.chain(secondaries).min_by_key(|(impact, ..)| *impact)
     }
 
+    /// Returns a finding if a move needs an update that the name server fails to store. Only the
+    /// holder can see that, because a standby's test stores nothing. Errors other than SERVFAIL may
+    /// stem from this site's link or key, which a move would cure.
+    fn server_failure_finding(&self) -> Option<Finding> {
+        self.names.iter().find_map(|state| {
+            let error = state.reported_error()?;
+            let DnsError::Refused { server, code: ResponseCode::ServFail } = error else {
+                return None;
+            };
+            let has_site_addresses = matches!(
+                state.spec.writer,
+                NameWriter::Agent { has_only_service_addresses: false }
+            );
+            // If the name points elsewhere, a move can bring the service back to its clients.
+            let may_point_only_here = has_site_addresses
+                && matches!(state.destination, Destination::Here | Destination::Unknown)
+                && !self.is_independent_of_site(state);
+            if !may_point_only_here {
+                return None;
+            }
+            let name = &state.spec.dns.name;
+            let text = format!("{name} would not follow a move: {server} fails to store updates");
+            let remedy = error.diagnose().remedy.unwrap_or_default();
+            let finding = Finding::new(Severity::Degraded, Cause::NameNotWritten, text, remedy);
+            Some(Finding { ticket: Some(self.ticket.clone()), ..finding })
+        })
+    }
+
     pub(super) fn status(&self) -> DnsStatus {
         let mut status = DnsStatus::default();
         match (self.role, self.worst_problem()) {
@@ -414,6 +442,7 @@ impl TicketNames {
                 let is_misled = impact == Impact::ClientsMisled;
                 let cause = if is_misled { Cause::NameNotWritten } else { Cause::PathLost };
                 status.fault = Some(with_remedy(Fault::new(term, cause, text), remedy));
+                status.finding = self.server_failure_finding();
             }
             (Role::Standby, Some((Impact::ClientsMisled, text, remedy))) => {
                 status.fault = Some(with_remedy(Fault::standby_unfit(text), remedy));

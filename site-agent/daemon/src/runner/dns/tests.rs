@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tierce_api::finding::Cause;
-use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, FenceRecord, Nonce, ServedRecords};
+use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, FenceRecord, Nonce, ResponseCode, ServedRecords};
 use tierce_ticket::ids::{Generation, LogIndex, Term};
 use tierce_ticket::time::HolderTime;
 
@@ -167,6 +167,33 @@ fn fence_of_another_ticket_is_reported_until_the_write_succeeds() {
     assert!(fault.remedy.unwrap().contains("tickets move web"));
     fixture.run(2, |_| written());
     assert_eq!(fixture.causes().0, None);
+}
+
+#[test]
+fn only_a_server_failure_blocks_a_move_from_the_holder() {
+    let server = "192.0.2.53:53".parse().unwrap();
+    for (error, expected) in [
+        (DnsError::Refused { server, code: ResponseCode::ServFail }, Some(Cause::NameNotWritten)),
+        (DnsError::NotPermitted { server, name: String::new(), code: ResponseCode::Refused }, None),
+        (DnsError::NoResponse { server: DnsEndpoint::Server(server) }, None),
+    ] {
+        let mut fixture = Fixture::with_one_primary(HOLDER);
+        fixture.run(1, |_| CheckOutcome { error: Some(error.clone()), ..CheckOutcome::default() });
+        assert_eq!(fixture.causes().1, expected, "{error}");
+        fixture.run(2, |_| written());
+        assert_eq!(fixture.causes(), (None, None));
+    }
+}
+
+#[test]
+fn server_failure_blocks_no_move_while_the_name_points_elsewhere() {
+    let server = "192.0.2.53:53".parse().unwrap();
+    let error = DnsError::Refused { server, code: ResponseCode::ServFail };
+    let mut fixture = Fixture::with_one_primary(Role::Standby);
+    fixture.run(1, |_| served("rome", OTHER_ADDRESS));
+    fixture.names.set_role(HOLDER);
+    fixture.run(1, |_| CheckOutcome { error: Some(error.clone()), ..CheckOutcome::default() });
+    assert_eq!(fixture.causes(), (Some(Cause::NameNotWritten), None));
 }
 
 #[test]

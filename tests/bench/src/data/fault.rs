@@ -96,9 +96,13 @@ impl Fault {
             _ => ARBITRATOR,
         };
         let start_offset = random.duration_up_to(promise);
-        // A full disk lasts longer than other faults, because PostgreSQL notices it only when it
-        // needs the next WAL segment.
-        let min_duration = if kind == FaultKind::DiskFull { promise * 2 } else { promise / 4 };
+        let min_duration = match kind {
+            // PostgreSQL notices a full disk only when it needs the next WAL segment.
+            FaultKind::DiskFull => promise * 2,
+            // The timeout of the request. A move that outlasts its round counts against the next.
+            Move => Duration::from_secs(10),
+            _ => promise / 4,
+        };
         let end_offset = start_offset + min_duration + random.duration_up_to(promise * 2);
         Self {
             kind,

@@ -79,7 +79,8 @@ impl TsigKey {
             return Err(invalid("algorithm or secret is missing"));
         };
         if !algorithm.trim_end_matches('.').eq_ignore_ascii_case("hmac-sha256") {
-            return Err(invalid("its algorithm is not hmac-sha256: tsig-keygen NAME makes one"));
+            // Redaction would take the hyphenated name for a secret.
+            return Err(invalid("its algorithm is not HMAC sha256: tsig-keygen NAME makes one"));
         }
         Self::from_base64(name, secret)
     }
@@ -144,7 +145,7 @@ mod tests {
             (format!("key a {{ secret \"{BASE64_SECRET}\"; }};"), "missing"),
             (
                 format!("key a {{ algorithm hmac-md5; secret \"{BASE64_SECRET}\"; }};"),
-                "not hmac-sha256",
+                "not HMAC sha256",
             ),
             ("key a { algorithm hmac-sha256; secret \"AAAA\"; };".to_owned(), "under 128 bits"),
             ("key a { algorithm hmac-sha256; secret \"!\"; };".to_owned(), "not base64"),

@@ -18,6 +18,7 @@
 //! - [`Primary`]: the compare-and-set goes to a name server, or to the API of Route 53.
 //! - [`propagation`]: what each name server serves after an update, and when clients follow.
 //! - [`mod@preflight`]: tests all of this before a failover needs it.
+//! - [`test_storage`]: proves with a harmless write that the primary stores updates.
 //! - [`key`], [`key_file`]: TSIG keys.
 //! - [`probe`]: one query, with checks against forged answers. Probes and the preflight use it.
 //!
@@ -45,6 +46,7 @@ mod refusal;
 mod rfc2136;
 mod route53;
 mod settings;
+mod storage;
 mod transport;
 pub mod update;
 
@@ -62,4 +64,5 @@ pub use propagation::{
 };
 pub use route53::https::load_root_certs;
 pub use settings::{NameServer, Primary, Settings, canonical_name};
+pub use storage::{StorageTestOutcome, test_storage};
 pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

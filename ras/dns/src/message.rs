@@ -193,6 +193,14 @@ pub(crate) fn build_update_template(
     message
 }
 
+/// Like `build_update_template`, but leaves the addresses alone.
+pub(crate) fn build_fence_template(names: &ValidatedNames, observed: &ObservedFence) -> Message {
+    let (mut message, name) = (empty_update(&names.zone), &names.fence_record_name);
+    add_prerequisite(&mut message, name, RecordType::TXT, std::slice::from_ref(&observed.raw));
+    message.add_authority(empty_record(name, RecordType::TXT, DNSClass::ANY));
+    message
+}
+
 /// Builds an update that needs the same permissions as a real one, but changes nothing. It deletes
 /// one record of each type, with data that no zone has. So it neither raises the zone's serial nor
 /// conflicts with the holder's update.

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use crate::error::DnsError;
 use crate::fence::{CompareAndSwapOutcome, FenceRecord};
 use crate::message::{
-    add_prerequisite, build_test_update, build_update_template, fence_txt_record, read_fence,
-    read_records, send_query,
+    ObservedFence, add_prerequisite, build_fence_template, build_test_update,
+    build_update_template, fence_txt_record, read_fence, read_records, send_query,
 };
 use crate::propagation::ServedRecords;
 use crate::refusal::{UpdateFailure, classify_update_failure, diagnose_refusal};
@@ -44,6 +44,20 @@ impl Rfc2136Updater {
         self.connection = Some(stream);
         self.update_template = Some(build_update_template(settings, names, observed.as_ref()));
         Ok(observed.map(|observed| observed.parsed))
+    }
+
+    /// Makes the next `compare_and_swap` replace only the fence record.
+    pub(crate) async fn read_fence_and_build_replacement(
+        &mut self,
+        names: &ValidatedNames,
+        deadline: Instant,
+    ) -> Result<Option<ObservedFence>, ExchangeError> {
+        let mut stream =
+            self.take_or_open_connection(deadline).await.map_err(ExchangeError::Failed)?;
+        let observed = read_fence(&mut stream, names, deadline).await?;
+        self.connection = Some(stream);
+        self.update_template = observed.as_ref().map(|fence| build_fence_template(names, fence));
+        Ok(observed)
     }
 
     /// Writes `fence` and the addresses, provided that the server's fence record is unchanged since

@@ -3,7 +3,7 @@
 use tempfile::TempDir;
 use tierce_dns::{
     AccessKey, AppliedUpdate, Credentials, DnsError, DnsTerm, HostedZone, PreparedUpdate, Primary,
-    Settings, Severity, preflight,
+    Settings, Severity, StorageTestOutcome, preflight, test_storage,
 };
 use tierce_tests::route53::FakeRoute53;
 use tierce_tests::skip::has_programs;
@@ -229,4 +229,26 @@ async fn preflight_and_update_report_same_failure_cause() {
         assert!(error.contains(expected), "{expected}: {error}");
     }
     assert_eq!(aws.send_command(GET_FENCE_COMMAND), "");
+}
+
+#[tokio::test]
+async fn storage_test_detects_unstored_update_and_undoes_no_later_write() {
+    if !has_programs(&FakeRoute53::REQUIRED_PROGRAMS) {
+        return;
+    }
+    let (mut aws, _dir) = start_fake_route53();
+    let standby = site_settings(hosted_zone(&aws), 1);
+    write_update_with_term(&site_settings(hosted_zone(&aws), 0), 1).await.unwrap();
+    let address = aws.send_command(GET_ADDRESS_COMMAND);
+    aws.send_command("faults drop");
+    assert_eq!(test_storage(&standby, test_deadline()).await, Ok(StorageTestOutcome::Stored));
+    assert_eq!(aws.send_command(GET_ADDRESS_COMMAND), address);
+
+    aws.send_command("faults hold");
+    let outcome = test_storage(&standby, test_deadline()).await;
+    assert!(matches!(outcome, Err(DnsError::OutcomeUnknown { .. })), "{outcome:?}");
+    write_update_with_term(&standby, 2).await.unwrap();
+    let fence = aws.send_command(GET_FENCE_COMMAND);
+    aws.send_command("release");
+    assert_eq!(aws.send_command(GET_FENCE_COMMAND), fence);
 }

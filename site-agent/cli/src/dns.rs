@@ -2,7 +2,8 @@
 //!
 //! The command queries the name servers directly, with the settings from agent.toml or from the
 //! command line. It needs no daemon. `test` does every step of a failover, including an update,
-//! but changes no record. If the agent runs, `test` also compares the fence record with the ledger.
+//! but changes only the fence record's nonce. If the agent runs, the command also reports the
+//! holder's failed updates, and `test` compares the fence record with the ledger.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -12,10 +13,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_api::control::{StatusView, TicketState};
+use tierce_api::finding::{Cause, Finding};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
     CheckResult, DnsEndpoint, DnsError, DnsTerm, ServedRecords, Settings, Severity,
-    format_client_delay, preflight_with_term_check, query_primary, query_served_records,
+    StorageTestOutcome, format_client_delay, preflight_with_term_check, query_primary,
+    query_served_records, test_storage,
 };
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_ticket::ids::Term;
@@ -42,7 +45,7 @@ enum DnsCommand {
     /// Shows which site each DNS name points to. This is the default.
     Show(DnsNameSelection),
     /// Tests the access that a failover needs to the name servers, including an update. Changes
-    /// no record.
+    /// no address.
     Test(DnsNameSelection),
 }
 
@@ -96,9 +99,14 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
         )
     })?;
     let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_DNS_TIMEOUT);
+    let status = config.and_then(|config| query_quorate_status(ctx, &config));
+    let findings = status.iter().flat_map(|status| &status.findings);
+    let failed_updates: Vec<&Finding> = findings
+        .filter(|finding| finding.cause == Cause::NameNotWritten)
+        .filter(|finding| names.iter().any(|name| finding.ticket.as_ref() == Some(&name.ticket)))
+        .collect();
     if matches!(command, DnsCommand::Test(_)) {
         let names: Vec<_> = names.into_iter().flat_map(TicketDnsName::split_by_primary).collect();
-        let status = config.and_then(|config| query_quorate_status(ctx, &config));
         let applied = status.as_ref().map(|status| status.applied_index);
         let is_foreign = |term: DnsTerm| applied.is_some_and(|at| Term(term.0).index().0 > at);
         return run_preflight_checks(ctx, &names, |name| {
@@ -112,11 +120,46 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
             {
                 *owner = failure;
             }
+            if results.iter().all(|result| result.severity != Severity::Error) {
+                let test = test_storage(&name.settings, Instant::now() + timeout);
+                let failed_update =
+                    failed_updates.iter().find(|f| f.ticket.as_ref() == Some(&name.ticket));
+                results.push(judge_storage_test(runtime.block_on(test), failed_update.copied()));
+            }
             results
         });
     }
     let responses = names.iter().map(|n| runtime.block_on(query_authoritative_servers(n, timeout)));
-    print_records(ctx, &names, &responses.collect::<Vec<_>>())
+    print_records(ctx, &names, &responses.collect::<Vec<_>>(), &failed_updates)
+}
+
+/// `failed_update` comes from status. It counts only if there was no fence record to test with.
+fn judge_storage_test(
+    outcome: Result<StorageTestOutcome, DnsError>,
+    failed_update: Option<&Finding>,
+) -> CheckResult {
+    let result = |severity, message: &str, remedy: String| CheckResult {
+        check_name: "store",
+        severity,
+        message: message.to_owned(),
+        effect: String::new(),
+        remedy,
+    };
+    match (outcome, failed_update) {
+        (Ok(StorageTestOutcome::Stored), _) => {
+            result(Severity::Ok, "a new nonce was stored in the fence record", String::new())
+        }
+        (Ok(StorageTestOutcome::NoFence), None) => {
+            result(Severity::Info, "not tested before the name's first update", String::new())
+        }
+        (Ok(StorageTestOutcome::NoFence), Some(finding)) => {
+            result(Severity::Error, &finding.text, finding.remedy.to_string())
+        }
+        (Err(error), _) => {
+            let diagnosis = error.diagnose();
+            result(Severity::Error, &diagnosis.cause, diagnosis.remedy.unwrap_or_default().into())
+        }
+    }
 }
 
 /// Returns a failed check if the fence record refuses the ticket's current holder.
@@ -269,10 +312,7 @@ fn format_preflight(name: &TicketDnsName, results: &[CheckResult], colour: bool)
     let primary = name.settings.primary.endpoint();
     let error = results.iter().find(|f| f.severity == Severity::Error);
     let mut out = match error {
-        None => format!(
-            "{subject}: {primary} permits updates of this name\n\
-             The test stores nothing. Status shows whether the holder's real update has failed.\n\n"
-        ),
+        None => format!("{subject}: {primary} permits updates of this name\n\n"),
         Some(f) => format!(
             "{subject}: a switch can NOT write this name: {}\n\n",
             escape_controls(&f.message)
@@ -327,11 +367,12 @@ fn print_records(
     ctx: &CliContext,
     names: &[TicketDnsName],
     responses: &[NameServerResponses],
+    failed_updates: &[&Finding],
 ) -> Result<Exit, Failure> {
     if ctx.out.is_machine_readable() {
         let all: Vec<Value> =
             names.iter().zip(responses).map(|(n, s)| records_to_json(n, s)).collect();
-        ctx.out.print_serialized(&json!({ "names": all }))?;
+        ctx.out.print_serialized(&json!({ "names": all, "findings": failed_updates }))?;
     } else {
         let head = ["TICKET", "NAME", "AUTHORITY", "SITE", "TERM", "ADDRESSES", "TTL", "STATE"];
         let mut table = Table::new(&head);
@@ -348,9 +389,13 @@ fn print_records(
             let _ =
                 write!(text, "\n{}: clients follow a switch within {bound}", name.settings.name);
         }
+        for finding in failed_updates {
+            let line = format!("{}; {}", finding.text, finding.remedy);
+            let _ = write!(text, "\nerror: {}", escape_controls(&line));
+        }
         ctx.out.print_line(&text)?;
     }
-    // Only errors from the primary name server affect the exit code. Its answer alone is enough to
+    // Among the name servers, only the primary affects the exit code. Its answer alone is enough to
     // tell which site the name points to.
     let primaries = responses.iter().filter_map(|responses| responses.first()?.1.as_ref().err());
     let is_unreachable =
@@ -358,7 +403,8 @@ fn print_records(
     let codes =
         primaries.map(|e| if is_unreachable(e) { codes::UNAVAILABLE } else { codes::ERROR });
     // A bad response (1) takes precedence over no response (69).
-    Ok(codes.min().map_or(Exit::Ok, Exit::Unhealthy))
+    let code = codes.min().or(failed_updates.first().map(|_| codes::ERROR));
+    Ok(code.map_or(Exit::Ok, Exit::Unhealthy))
 }
 
 fn name_server_row(

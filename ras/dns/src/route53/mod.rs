@@ -107,6 +107,25 @@ impl Route53Updater {
         }
     }
 
+    /// Replaces only the fence record of the last read, provided that it is unchanged.
+    pub(crate) async fn replace_fence(
+        &mut self,
+        fence: &FenceRecord,
+        deadline: Instant,
+    ) -> Result<CompareAndSwapOutcome, DnsError> {
+        let Some(old) = self.last_read_sets.iter().find(|set| set.record_type == "TXT") else {
+            return Ok(CompareAndSwapOutcome::RaceLost);
+        };
+        let new = RecordSet { values: vec![format!("\"{fence}\"")], ..old.clone() };
+        let batch = xml::encode_change_batch(std::slice::from_ref(old), &[new]);
+        self.submit_batch(batch, deadline).await
+    }
+
+    /// Returns the last batch's rejection, unless a later read has shown that it lost a race.
+    pub(crate) fn take_rejection(&mut self) -> Option<DnsError> {
+        self.last_rejection.take()
+    }
+
     /// Tests write permission with a batch that expects a fence record that never existed.
     ///
     /// If the key may write, Route 53 rejects only the condition, and the outcome is `RaceLost`.

@@ -1,9 +1,12 @@
 //! Tests that the preflight passes on healthy servers, and that its trial update changes nothing.
 
-use tierce_dns::{RecordType, Severity, preflight, query};
+use tierce_dns::{
+    DnsTerm, PreparedUpdate, RecordType, Severity, StorageTestOutcome, preflight, query,
+    test_storage,
+};
 
 use super::servers::{NameServerProcess, ServerKind};
-use crate::common::{dns_name, test_deadline};
+use crate::common::{dns_name, query_addresses, query_fence, site_address, test_deadline};
 
 async fn snapshot_records(server: &NameServerProcess) -> Vec<String> {
     let mut records = Vec::new();
@@ -53,4 +56,23 @@ async fn long_ttl_and_negative_ttl_are_reported_in_seconds() {
     let findings = preflight(&settings, test_deadline()).await;
     let negative_ttl = findings.last().unwrap();
     assert!(negative_ttl.message.contains("absence for 1 s"), "{findings:#?}");
+}
+
+#[tokio::test]
+async fn storage_test_changes_only_the_nonce_and_fails_no_prepared_takeover() {
+    for kind in ServerKind::ALL {
+        let Some(server) = NameServerProcess::start(kind).await else { continue };
+        let standby = server.site_settings(1);
+        assert_eq!(test_storage(&standby, test_deadline()).await, Ok(StorageTestOutcome::NoFence));
+        server.signed_update(0, 7).apply(test_deadline()).await.unwrap();
+        let mut takeover = PreparedUpdate::new(standby.clone()).unwrap();
+        let before = takeover.connect_and_read_fence(test_deadline()).await.unwrap().unwrap();
+
+        assert_eq!(test_storage(&standby, test_deadline()).await, Ok(StorageTestOutcome::Stored));
+        let after = query_fence(server.addr).await.unwrap();
+        assert_ne!(after.nonce, before.nonce, "{kind:?}");
+        assert_eq!((after.term, after.site), (before.term, before.site), "{kind:?}");
+        assert_eq!(query_addresses(server.addr).await, [site_address(0)], "{kind:?}");
+        takeover.write(DnsTerm(8), test_deadline()).await.unwrap();
+    }
 }

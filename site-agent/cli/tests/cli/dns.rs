@@ -111,6 +111,7 @@ fn writable_name_passes_test_and_shows_holder() {
     assert_eq!(json["permitted"], true);
     let findings = json["names"][0]["findings"].as_array().unwrap();
     assert!(findings.iter().any(|f| f["check"] == "write" && f["severity"] == "ok"), "{json:#}");
+    assert!(findings.iter().any(|f| f["check"] == "store" && f["severity"] == "ok"), "{json:#}");
 
     let run = run_tierce(&["dns", "show", "--config", &file]).assert_success();
     for expected in ["rome", "41", "192.0.2.10", "in sync", "within 5 s"] {

@@ -1,0 +1,86 @@
+//! Proves that a primary stores updates, by giving the fence record a new nonce.
+//!
+//! A server with a full or read-only disk still accepts an update that changes nothing, so only a
+//! real change is a proof. This one needs no lease. It keeps the term, the site and the addresses,
+//! and is a single compare-and-set, so it cannot undo another write however late it arrives. A
+//! writer that loses the race against it reads again and retries.
+//!
+//! A move must not run this test: BIND would then notify its secondaries of the move 5 s late.
+
+use tokio::time::Instant;
+
+use crate::error::DnsError;
+use crate::fence::{CompareAndSwapOutcome, FenceRecord, Nonce};
+use crate::rfc2136::Rfc2136Updater;
+use crate::route53::Route53Updater;
+use crate::settings::{Primary, Settings};
+use crate::transport::ExchangeError;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageTestOutcome {
+    Stored,
+    /// Nothing was written, because a new fence record would hide a wildcard that serves the name.
+    NoFence,
+}
+
+/// Replaces the nonce of the name's fence record, which raises the zone's serial.
+///
+/// # Errors
+///
+/// Fails if the names are invalid, if the fence record cannot be read, or if the primary refuses
+/// the update or does not confirm it before `deadline`.
+pub async fn test_storage(
+    settings: &Settings,
+    deadline: Instant,
+) -> Result<StorageTestOutcome, DnsError> {
+    let (names, nonce) = (settings.validated_names()?, Nonce::random()?);
+    let server = settings.primary.endpoint();
+    let read_error = |failure: ExchangeError| failure.into_query_error(server);
+    // After a lost race or response, any change of the record is a proof, whoever has made it.
+    let (swap, has_changed) = match &settings.primary {
+        Primary::Server(primary) => {
+            let mut updater = Rfc2136Updater::new(primary.clone());
+            let read = updater.read_fence_and_build_replacement(&names, deadline).await;
+            let Some(observed) = read.map_err(read_error)? else {
+                return Ok(StorageTestOutcome::NoFence);
+            };
+            let settings = Settings { ttl: observed.raw.ttl, ..settings.clone() };
+            let (renewed, fence) =
+                (FenceRecord { nonce, ..observed.parsed.clone() }, observed.parsed);
+            let swap = updater.compare_and_swap(&settings, &names, &renewed, deadline).await;
+            let has_changed = is_unconfirmed(&swap)
+                && updater
+                    .read_records(&names, deadline)
+                    .await
+                    .is_ok_and(|served| served.fence.as_ref() != Some(&fence));
+            (swap, has_changed)
+        }
+        Primary::Route53(zone) => {
+            let mut updater = Route53Updater::new(zone.clone());
+            let read = updater.read_records(&names, deadline).await;
+            let Some(fence) = read.map_err(read_error)?.fence else {
+                return Ok(StorageTestOutcome::NoFence);
+            };
+            let renewed = FenceRecord { nonce, ..fence.clone() };
+            let swap = updater.replace_fence(&renewed, deadline).await;
+            let has_changed = is_unconfirmed(&swap)
+                && updater
+                    .read_records(&names, deadline)
+                    .await
+                    .is_ok_and(|served| served.fence.as_ref() != Some(&fence));
+            (updater.take_rejection().map_or(swap, Err), has_changed)
+        }
+    };
+    if has_changed {
+        return Ok(StorageTestOutcome::Stored);
+    }
+    match swap? {
+        CompareAndSwapOutcome::Written => Ok(StorageTestOutcome::Stored),
+        CompareAndSwapOutcome::RaceLost => Err(DnsError::Contended { attempts: 1 }),
+        CompareAndSwapOutcome::ResponseLost => Err(DnsError::OutcomeUnknown { server }),
+    }
+}
+
+fn is_unconfirmed(swap: &Result<CompareAndSwapOutcome, DnsError>) -> bool {
+    matches!(swap, Ok(CompareAndSwapOutcome::RaceLost | CompareAndSwapOutcome::ResponseLost))
+}

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Instant;
 
+use tierce_bgp::anomaly::suggest_remedy;
 use tierce_bgp::{DownReason, IpNet, PeerAddress, RouteRole, SpeakerState};
 use tierce_ospf::{FloodState, NeighbourState};
 use tierce_routing_daemons::{ExportReport, PreflightAssessment, PreflightCheck, PreflightGrade};
@@ -137,7 +138,7 @@ impl fmt::Display for SessionState {
             Self::FamilyNotNegotiated => f.write_str("the router lacks the address family"),
             Self::Connecting => f.write_str("connecting"),
             Self::Down(None) => f.write_str("down"),
-            Self::Down(Some(reason)) => write!(f, "down: {reason}"),
+            Self::Down(Some(reason)) => write!(f, "down: {reason}; {}", suggest_remedy(reason)),
             Self::Up(None) => f.write_str("up"),
             Self::Up(Some(role)) => role.fmt(f),
             Self::Ospf { state, .. } => f.write_str(&format!("{state:?}").to_lowercase()),
@@ -226,5 +227,16 @@ impl RouteStatus {
             },
         });
         Self { peers: peers.collect(), diagnostics: diagnostics.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_session_shows_the_next_step() {
+        let text = SessionState::Down(Some(DownReason::HoldTimerExpired)).to_string();
+        assert!(text.contains("check the router's load"), "{text}");
     }
 }

@@ -221,7 +221,8 @@ impl fmt::Display for Anomaly {
     }
 }
 
-fn suggest_remedy(reason: &DownReason) -> &'static str {
+/// Returns the operator's next step, as a clause in lower case.
+pub fn suggest_remedy(reason: &DownReason) -> &'static str {
     let peer_remedy = |notification: &Notification| match (notification.code, notification.subcode)
     {
         Notification::BAD_PEER_AS => {

@@ -45,6 +45,19 @@ impl ProbeUrl {
         self.protocol == Protocol::Https
     }
 
+    /// Returns a warning and its remedy if the usual server at this port blocks hosts that probe.
+    ///
+    /// A login without an account is no cure: the server may assign an unknown user the plugin of
+    /// any real account, and then counts that handshake as an error too.
+    pub fn host_blocking_warning(&self) -> Option<(&'static str, &'static str)> {
+        const MYSQL_PORT: u16 = 3306;
+        (self.protocol == Protocol::Tcp && self.port == MYSQL_PORT).then_some((
+            "by default, MariaDB and MySQL block a host after 100 such probes (error 1129)",
+            "probe an HTTP health check instead, or make sure that each server has \
+             skip_name_resolve or max_connect_errors = 4294967295",
+        ))
+    }
+
     /// Returns the URL without its path and query, which may contain a secret.
     pub fn origin(&self) -> String {
         let (scheme, host) = (self.uri.scheme_str(), self.uri.host());

@@ -98,6 +98,11 @@ impl ConfigChecker {
                 "use the address that clients use",
             );
         }
+        for ProbeConfig { url, .. } in &ticket.probes {
+            if let Some((message, hint)) = url.host_blocking_warning() {
+                self.report_warning(&format!("{location}, probe {}", url.origin()), message, hint);
+            }
+        }
     }
 }
 
@@ -119,6 +124,16 @@ mod tests {
             let config = parse_with(&block.replace("\"web\"", "\"shop\"")).unwrap();
             let copy: Config = toml::from_str(&toml::to_string(&config).unwrap()).unwrap();
             assert_eq!(copy.tickets, config.tickets);
+        }
+    }
+
+    #[test]
+    fn only_a_tcp_probe_of_the_mysql_port_warns_of_blocked_hosts() {
+        for (url, count) in [("tcp://db:3306", 1), ("tcp://db:5432", 0), ("http://db:3306/", 0)] {
+            let ticket = format!("[[ticket]]\nname = 'shop'\nprobe = [{{ url = '{url}' }}]");
+            let diagnostics = crate::check::check_config(&parse_with(&ticket).unwrap());
+            let warnings = diagnostics.iter().filter(|d| d.message.contains("error 1129"));
+            assert_eq!(warnings.count(), count, "{url}");
         }
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tierce_api::finding::Finding;
-use tierce_gate::vip::{AssignedAddress, VipError, VipManager, permanent_addresses};
+use tierce_gate::vip::{AssignedAddress, Link, VipError, VipManager, permanent_addresses};
 use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 use tierce_remedy::remedy;
 use tierce_ticket::time::HolderTime;
@@ -25,6 +25,8 @@ const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
 /// A neighbour that misses an announcement, or a change of our MAC address, keeps its stale entry
 /// for up to hours. So renewals repeat the announcement.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+/// A flush of fewer addresses ends long before the next renewal.
+const MIN_SLOW_FLUSH_SIZE: usize = 16;
 
 #[derive(Clone, Default)]
 struct HeldAddress {
@@ -99,6 +101,25 @@ impl RepairTarget for AddressRepairTarget {
     }
 }
 
+/// `ip address flush` repeats until the interface is empty, so restoring many addresses during a
+/// flush would keep it running for ever.
+#[derive(Default)]
+struct FlushDetector {
+    /// The number of missing addresses, while it keeps growing.
+    missing_count: Option<usize>,
+}
+
+impl FlushDetector {
+    fn observe(&mut self, missing_count: usize) {
+        let threshold = self.missing_count.unwrap_or(0) + MIN_SLOW_FLUSH_SIZE;
+        self.missing_count = (missing_count >= threshold).then_some(missing_count);
+    }
+
+    fn is_flushing(&self) -> bool {
+        self.missing_count.is_some()
+    }
+}
+
 /// Carries out the refreshes on the refresher's thread.
 pub(super) struct AddressWriter {
     vip: VipManager,
@@ -106,6 +127,7 @@ pub(super) struct AddressWriter {
     /// One listing serves all addresses of a renewal.
     assigned: Vec<AssignedAddress>,
     listed_at: HolderTime,
+    flush_detector: FlushDetector,
     next_announcements: BTreeMap<IpAddr, HolderTime>,
 }
 
@@ -117,6 +139,7 @@ impl AddressWriter {
             target,
             assigned: Vec::new(),
             listed_at: HolderTime::default(),
+            flush_detector: FlushDetector::default(),
             next_announcements: BTreeMap::new(),
         })
     }
@@ -133,6 +156,25 @@ impl AddressWriter {
         }
     }
 
+    fn update_listing(&mut self) -> Result<(), VipError> {
+        let now = clock::now();
+        self.assigned = self.vip.list_addresses()?;
+        self.listed_at = now;
+        let present: BTreeSet<IpAddr> = self.assigned.iter().map(|address| address.ip).collect();
+        let missing = self.target.records().held.keys().filter(|ip| !present.contains(ip)).count();
+        self.flush_detector.observe(missing);
+        Ok(())
+    }
+
+    /// True if a flush has removed `ip`, and has further service addresses to remove on `link`.
+    fn is_being_flushed(&self, link: Link, ip: IpAddr) -> bool {
+        let mut remaining =
+            self.assigned.iter().filter(|a| a.is_on(link) && a.ip.is_ipv4() == ip.is_ipv4());
+        self.flush_detector.is_flushing()
+            && remaining.clone().all(|a| a.ip != ip)
+            && remaining.any(|a| self.target.records().held.contains_key(&a.ip))
+    }
+
     fn announce_system_address(&mut self, refresh: &AddressRefresh) -> Result<(), VipError> {
         let (ip, now) = (refresh.ip, clock::now());
         let announce_at = self.next_announcements.entry(ip).or_insert(now + ANNOUNCE_INTERVAL);
@@ -141,8 +183,7 @@ impl AddressWriter {
         }
         let due_at = std::mem::replace(announce_at, now + ANNOUNCE_INTERVAL);
         if self.listed_at < due_at {
-            self.assigned = self.vip.list_addresses()?;
-            self.listed_at = now;
+            self.update_listing()?;
         }
         for link in self.vip.find_ethernet_links(&self.assigned, ip)? {
             if clock::now() < refresh.deadline {
@@ -161,11 +202,20 @@ impl AddressWriter {
         let link = self.vip.find_link(interface)?;
         let previous = self.target.records().held.get(&ip).cloned();
         if previous.as_ref().is_none_or(|held| self.listed_at <= held.checked_at) {
-            self.listed_at = clock::now();
-            self.assigned = self.vip.list_addresses()?;
+            self.update_listing()?;
         }
         let now = clock::now();
         if now >= refresh.deadline {
+            return Ok(());
+        }
+        let lifetime = if refresh.outlives_lease {
+            INFINITE_ADDRESS_LIFETIME
+        } else {
+            refresh.deadline.since(now)
+        };
+        if self.is_being_flushed(link, ip) {
+            // The next renewal then lists the addresses again, and counts this one as drift.
+            self.target.record_assignment(ip, lifetime);
             return Ok(());
         }
         let mut copies = self.assigned.iter().filter(|a| a.ip == ip && a.is_on(link));
@@ -189,11 +239,6 @@ impl AddressWriter {
             self.vip.delete_address(link, ip, copy.prefix_len)?;
             is_intact = false;
         }
-        let lifetime = if refresh.outlives_lease {
-            INFINITE_ADDRESS_LIFETIME
-        } else {
-            refresh.deadline.since(now)
-        };
         self.vip.add_address(link, ip, prefix_len, lifetime)?;
         self.target.record_assignment(ip, lifetime);
         if has_placeholder && prefix_len != 32 {
@@ -210,5 +255,19 @@ impl AddressWriter {
             let _ = self.vip.announce_to_neighbours(link, ip);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flush_lasts_while_many_more_addresses_go_missing() {
+        let mut detector = FlushDetector::default();
+        for (missing, expected) in [(3, false), (90, true), (200, true), (200, false), (90, true)] {
+            detector.observe(missing);
+            assert_eq!(detector.is_flushing(), expected, "{missing}");
+        }
     }
 }

@@ -143,6 +143,8 @@ pub const MIN_CEILING_HEADROOM_BYTES: u64 = 64 * 1024;
 pub const MIN_CEILING_HEADROOM_TRANSACTIONS: u64 = 100;
 /// A planned move is cancelled if the successor's copy has not caught up within this time (D4).
 pub const SUCCESSOR_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Before a move, the successor gets two polls to report its position, however short the wait (O5).
+pub const MIN_CATCH_UP_TIMEOUT: Duration = COPY_POLL_INTERVAL.saturating_mul(2);
 /// How long a primary may prepare a move while clients still write (O5).
 pub const MOVE_PREPARATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the

@@ -102,7 +102,7 @@ fn backups_neither_acknowledge_commits_nor_block_a_failover() {
     scenario.wait_until(PARIS, "rome lags", || {
         scenario.cluster.status(PARIS)?.tickets[0].copies[ROME].lag.filter(|lag| *lag > 100)
     });
-    let (succeeded, output) = scenario.run_tierce(PARIS, "tickets move db --to rome --wait 26s");
+    let (succeeded, output) = scenario.run_tierce(PARIS, "tickets move db --to rome --wait 4s");
     assert!(!succeeded && output.contains("does not catch up"), "{output}");
     assert_eq!(timeline(), before);
     scenario.cluster.power_off(PARIS);

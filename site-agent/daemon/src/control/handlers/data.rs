@@ -8,8 +8,7 @@ use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::data::{
-    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy,
-    ReplicationState, StoreHealth, Unit,
+    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy, StoreHealth,
 };
 use tierce_ticket::ids::{CopyName, MemberName, TicketName};
 use tierce_ticket::registry::{ActiveGrant, Ownership};
@@ -24,8 +23,8 @@ use crate::data::driver::CopyTasks;
 use crate::format::saturating_millis;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT,
-    MIN_HEALTH_PUBLISH_INTERVAL, MOVE_PREPARATION_TIMEOUT, PROGRESS_MESSAGE_INTERVAL,
-    SUCCESSOR_CATCH_UP_TIMEOUT,
+    MIN_CATCH_UP_TIMEOUT, MIN_HEALTH_PUBLISH_INTERVAL, MOVE_PREPARATION_TIMEOUT,
+    PROGRESS_MESSAGE_INTERVAL, SUCCESSOR_CATCH_UP_TIMEOUT,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -189,9 +188,9 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Has the primary prepare a move to `to` (O5), for at most half of the client's wait. Does
-    /// nothing if the move would be refused. Fails if `to` lags by more than the time for which the
-    /// move would stop the writes before it is cancelled (D4).
+    /// Has the primary prepare a move to `to` (O5), for at most half of the client's wait. Fails
+    /// unless a copy at `to` then reaches the primary's position, since the move would stop the
+    /// writes in vain (D4). Does nothing if the move would be refused anyway.
     pub(super) async fn prepare_move(
         &self,
         name: &TicketName,
@@ -215,51 +214,48 @@ impl RequestContext<'_> {
         };
         let deadline =
             self.started_at + Duration::from_millis(wait_ms / 2).min(MOVE_PREPARATION_TIMEOUT);
-        if Instant::now() >= deadline || is_preparing().await.is_none() {
+        if is_preparing().await.is_none() {
             return Ok(());
         }
-        let read_data = async || {
-            let mut facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
-            facts.remove(name.as_str()).map(|facts| facts.data)
-        };
-        let (prepared_since, initial_offset) =
-            (Instant::now(), read_data().await.map(|data| data.max_offset));
-        let op = Box::new(DataOp::PrepareMove { to: to.clone() });
-        self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str())).await?;
+        if Instant::now() < deadline {
+            let op = Box::new(DataOp::PrepareMove { to: to.clone() });
+            self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str()))
+                .await?;
+        }
         let mut progress_due = Instant::now() + PROGRESS_MESSAGE_INTERVAL;
-        let is_behind = |data: &ReplicationState| {
-            data.copies_at_sites([to])
-                .iter()
-                .all(|copy| data.reported_offset(copy) < initial_offset)
-        };
-        // A stalled asynchronous copy stays eligible, and can still say that it streams. A store
-        // that counts time has no offsets that would show this.
-        let may_be_stalled = async || {
-            prepared_since.elapsed() < SUCCESSOR_CATCH_UP_TIMEOUT
-                && read_data().await.is_some_and(|data| {
-                    !data.max_loss.is_zero()
-                        && data.max_loss.unit() != Unit::Time
-                        && is_behind(&data)
-                })
-        };
-        while Instant::now() < deadline
-            && let Some(is_preparing) = is_preparing().await
-            && (is_preparing || may_be_stalled().await)
-        {
+        let mut wait_for_next_poll = || {
             if Instant::now() >= progress_due {
                 progress_due += PROGRESS_MESSAGE_INTERVAL;
                 let text = format!("the primary of {name} prepares the move; clients still write");
-                let _ = self.progress.send(Reply::Progress { text }).await;
+                let _ = self.progress.try_send(Reply::Progress { text });
             }
-            sleep(COPY_FAST_POLL_INTERVAL / 4).await;
+            sleep(COPY_FAST_POLL_INTERVAL / 4)
+        };
+        while Instant::now() < deadline && is_preparing().await == Some(true) {
+            wait_for_next_poll().await;
         }
-        if prepared_since.elapsed() >= SUCCESSOR_CATCH_UP_TIMEOUT
-            && read_data().await.is_some_and(|data| is_behind(&data))
-        {
-            let message = format!("the copy at {to} does not catch up with the primary");
-            let next =
-                remedy!("look for a long statement, a lock or a pause at {to}, and try again");
-            return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
+
+        // A stalled copy can stay eligible, and can still say that it streams.
+        let now = Instant::now();
+        let deadline = deadline.clamp(now + MIN_CATCH_UP_TIMEOUT, now + SUCCESSOR_CATCH_UP_TIMEOUT);
+        let mut target_offset: Option<u64> = None;
+        while is_preparing().await.is_some() {
+            let facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
+            let Some(CopyFacts { data, .. }) = facts.get(name.as_str()) else { break };
+            target_offset = target_offset.or(Some(data.max_offset));
+            let copies = data.copies_at_sites([to]);
+            if copies.iter().any(|copy| data.reported_offset(copy) >= target_offset) {
+                break;
+            }
+            if Instant::now() >= deadline {
+                let message = format!("the copy at {to} does not catch up with the primary");
+                let next = remedy!(
+                    "look for a long statement, a lock or a pause at {to}, and try again; a \
+                     backlog may need a longer --wait"
+                );
+                return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
+            }
+            wait_for_next_poll().await;
         }
         Ok(())
     }

@@ -18,6 +18,8 @@ pub const INTERFACE_TX_QUEUE_LEN: u32 = 10_000;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// A daemon that is silent for this long is considered broken.
 pub const DAEMON_RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long a move that is requested beside other faults may take.
+pub const BACKGROUND_MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Generous, because builds may be running on the same host.
 pub const CLUSTER_FORMATION_TIMEOUT: Duration = Duration::from_mins(1);
 pub const WITNESS_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(2);

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_rig::data_store::{DB_TICKET_NAME, ReplicatedSites};
+use tierce_rig::limits::BACKGROUND_MOVE_TIMEOUT;
 use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, other_site};
 use tierce_rig::{Disk, FakeWallClock, FrozenMachine, Random};
 
@@ -99,8 +100,8 @@ impl Fault {
         let min_duration = match kind {
             // PostgreSQL notices a full disk only when it needs the next WAL segment.
             FaultKind::DiskFull => promise * 2,
-            // The timeout of the request. A move that outlasts its round counts against the next.
-            Move => Duration::from_secs(10),
+            // A move that outlasts its round counts against the next.
+            Move => BACKGROUND_MOVE_TIMEOUT,
             _ => promise / 4,
         };
         let end_offset = start_offset + min_duration + random.duration_up_to(promise * 2);

@@ -12,7 +12,7 @@ use tierce_tests::wait::poll_until;
 use super::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
 use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
-use crate::limits::{CLUSTER_FORMATION_TIMEOUT, DAEMON_RESPONSE_TIMEOUT};
+use crate::limits::{BACKGROUND_MOVE_TIMEOUT, CLUSTER_FORMATION_TIMEOUT, DAEMON_RESPONSE_TIMEOUT};
 
 /// After a restart, a voter is in quarantine for the promise duration T and does not vote to fence
 /// a session (rule R2). The rig waits this much longer, to be sure that the quarantine is over.
@@ -86,15 +86,15 @@ impl TwoSiteRig {
 
     /// Sends the request to the destination site, and ignores the outcome.
     pub fn move_in_background(&self, ticket: &str, to: usize) -> Result<()> {
-        const TIMEOUT: Duration = Duration::from_secs(10);
         let (name, note) = (ticket.to_owned(), "the rig".to_owned());
-        let wait_ms = TIMEOUT.as_millis() as u64;
+        let wait_ms = BACKGROUND_MOVE_TIMEOUT.as_millis() as u64;
         let request = ControlOp::Move { name, to: MEMBER_NAMES[to].to_owned(), note, wait_ms };
         let socket = self.control_socket(to);
         let thread = std::thread::Builder::new().name("a move".to_owned());
         // Call on a thread, because a dead or frozen site does not respond, and the caller must be
         // able to go on injecting faults.
-        let spawned = thread.spawn(move || drop(call_control_socket(&socket, &request, TIMEOUT)));
+        let spawned = thread
+            .spawn(move || drop(call_control_socket(&socket, &request, BACKGROUND_MOVE_TIMEOUT)));
         spawned.map(drop).map_err(RigError::io("asking for a move"))
     }
 

@@ -11,6 +11,7 @@ mod settings;
 mod setup;
 mod standby;
 mod status;
+mod system_tables;
 #[cfg(test)]
 mod tests;
 mod text_scan;
@@ -195,6 +196,7 @@ impl Mariadb {
         }
         let mut observation = status.to_observation(&self.spec.other_copies().collect::<Vec<_>>());
         self.process.borrow().engine_scan.annotate(&mut observation);
+        system_tables::annotate(&self.settings.directory, status.version, &mut observation).await?;
         if observation.problem.is_none() {
             observation.problem = self.find_problem(session).await?;
         }
@@ -326,6 +328,13 @@ impl Driver for Mariadb {
             let source = status.source.as_ref().filter(|_| status.is_read_only);
             if source.is_some_and(|source| !source.is_applying && source.error.is_empty()) {
                 self.stop_following(session, ReaderPolicy::Wait).await?;
+            }
+            // The operator lifts this for `mariadb-upgrade`. Open sessions keep the old value.
+            if source.is_some()
+                && !session.run(&["select @@global.tx_read_only is_on"]).await?.flag("is_on")?
+            {
+                session.run(&["set global tx_read_only = 1"]).await?;
+                self.end_client_sessions(session).await?;
             }
             // If the proof is missing, `synchronize` writes the row.
             if status.is_row_outdated

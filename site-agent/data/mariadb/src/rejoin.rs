@@ -120,6 +120,8 @@ impl Mariadb {
         install.arg(format!("--auth-root-socket-user={}", staging.user));
         install.args(["--skip-test-db", "--skip-name-resolve", "--skip-log-bin"]);
         run(install.arg("--skip-transaction-read-only").args(NO_SYNC_OPTIONS)).await?;
+        let version = Box::pin(source.query_while_alive("select @@version")).await?;
+        crate::system_tables::record_source_version(directory, &version)?;
 
         let mut server = staging.server_command();
         server.args(["--skip-networking", "--max-allowed-packet=1G"]).args(NO_SYNC_OPTIONS);
@@ -242,6 +244,12 @@ impl Mariadb {
         peer: &Peer,
         shared_offset: u64,
     ) -> Result<SavedData> {
+        let query = ["select @@encrypt_binlog is_encrypted"];
+        let answer = self.with_session(async |session| session.run(&query).await).await?;
+        if answer.flag("is_encrypted")? {
+            // `mariadb-binlog` cannot decrypt the files, and an export would store plain text.
+            return Box::pin(self.save_copy_and_replace(peer)).await;
+        }
         let source = self.check_seed(peer).await?;
         let status = self.with_session(async |session| self.read_status(session).await).await?;
         let Position { timeline, offset } = status.position();

@@ -250,7 +250,7 @@ impl Session {
             row => columns.0.extend(row?.0),
         }
         let queries = [
-            "select @@global.server_id own_id,
+            "select @@global.server_id own_id, @@version version,
                 @@rpl_semi_sync_master_enabled semi_sync,
                 @@rpl_semi_sync_master_wait_no_slave and @@rpl_semi_sync_master_timeout >= 1e12
                     and @@rpl_semi_sync_master_wait_point = 'AFTER_SYNC' always_waits",

@@ -297,6 +297,7 @@ pub(crate) struct SemiSyncStatus {
 
 #[derive(Clone, Debug)]
 pub(crate) struct ServerStatus {
+    pub version: String,
     pub is_read_only: bool,
     pub server_id: u32,
     pub domain: u32,
@@ -346,6 +347,7 @@ impl ServerStatus {
         let source_count = columns.all("Connection_name").len();
         let filters = ["filter", "Binlog_Do_DB", "Binlog_Ignore_DB"];
         Ok(Self {
+            version: columns.text("version").to_owned(),
             is_read_only: columns.flag("read_only")?,
             server_id: columns.number("own_id")?,
             domain: columns.number("domain")?,

@@ -58,6 +58,7 @@ pub(crate) fn print_reply(reply: &Reply) -> Result<()> {
     let lines = match reply.clone()? {
         Response::Done | Response::Detach(DetachOutcome::Detached) => return Ok(()),
         Response::Detach(DetachOutcome::NotElected) => vec![r#"{"elected": false}"#.to_owned()],
+        Response::Detach(DetachOutcome::HistoryLost) => vec![r#"{"role": "starting"}"#.to_owned()],
         Response::Observation(observation) => vec![serde_json::to_string(&observation)?],
         Response::Saved(saved) => vec![serde_json::to_string(&saved)?],
         Response::Processes(pids) => pids.iter().map(i32::to_string).collect(),

@@ -58,6 +58,8 @@ pub(crate) enum CopyError {
     CopyEmpty,
     #[error("the storage of the copy is full, or finishes no writes")]
     CopyStuck,
+    #[error("its server has ended without a demotion, so nobody knows which writes it has")]
+    HistoryLost,
     #[error("the copy is paused")]
     Paused,
     #[error("the copy cannot be promoted: its state is {0}")]
@@ -83,6 +85,7 @@ impl CopyError {
             Self::NotCommitted(_)
             | Self::LedgerTimeout
             | Self::CopyEmpty
+            | Self::HistoryLost
             | Self::Paused
             | Self::NotPromotable(_)
             | Self::Driver(DriverError::Refused("start" | "position", _)) => {

@@ -191,6 +191,8 @@ pub enum DetachOutcome {
     Detached,
     /// The copy must go on following the leader of the store's own cluster.
     NotElected,
+    /// The copy is still starting, and will then be on timeline 0. It may not be detached yet.
+    HistoryLost,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

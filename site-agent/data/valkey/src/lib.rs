@@ -316,8 +316,13 @@ impl Driver for Valkey {
     async fn detach(&self) -> Result<DetachOutcome> {
         let (session, status) = self.query_local().await?;
         ensure!(status.role != CopyRole::Primary, "it is a primary");
-        session.send(&detach_commands()).await?;
-        Ok(DetachOutcome::Detached)
+        let result = session.send(&detach_commands()).await;
+        if status.role == CopyRole::Starting
+            && self.read_record().await?.is_some_and(|record| record.has_lost_history(&status))
+        {
+            return Ok(DetachOutcome::HistoryLost);
+        }
+        result.map(|()| DetachOutcome::Detached)
     }
 
     /// The server does not know the names of its replicas, so this waits for all of them.

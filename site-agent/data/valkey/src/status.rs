@@ -85,6 +85,11 @@ impl PrimaryRecord {
         }
     }
 
+    /// A primary that has ended without a demotion is on timeline 0, whatever data it loads.
+    pub(crate) fn has_lost_history(&self, status: &ServerStatus) -> bool {
+        !self.describes(status) && self.final_offset.is_none()
+    }
+
     pub(crate) fn describes(&self, status: &ServerStatus) -> bool {
         self.run_id == status.run_id
     }

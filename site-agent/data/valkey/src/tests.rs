@@ -43,6 +43,19 @@ fn copy_with_unknown_writes_is_on_timeline_zero() {
 }
 
 #[test]
+fn lost_history_is_known_before_the_load_ends() {
+    let info = format!("{INFO} loading:1 master_repl_offset:0").replace(' ', "\r\n");
+    let loading = ServerStatus::parse(&info, "", &BTreeMap::new()).unwrap();
+    for (record, expected) in
+        [("99 cc 3", true), ("", true), ("99 cc 3\n500", false), ("aa cc 3", false)]
+    {
+        assert_eq!(PrimaryRecord::parse(record).has_lost_history(&loading), expected, "{record}");
+        let position = observe("", MARKER, Some(record)).position.unwrap();
+        assert_eq!(position.timeline == 0, expected, "{record}");
+    }
+}
+
+#[test]
 fn role_and_health_are_independent() {
     for (changes, role, health) in [
         ("role:master connected_clients:9", CopyRole::Primary, StoreHealth::Busy),

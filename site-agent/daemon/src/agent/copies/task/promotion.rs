@@ -1,7 +1,9 @@
 //! Prepares a copy for its promotion, and gets the ledger's consent (D4, D5).
 
 use tierce_driver_protocol::{DetachOutcome, Response};
-use tierce_ticket::data::{CopyRole, CopyStep, PromotionRank, StoreHealth, StoreObservation};
+use tierce_ticket::data::{
+    CopyRole, CopyStep, PromotionRank, StoreHealth, StoreObservation, TicketOwnership,
+};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -69,6 +71,18 @@ impl CopyTask {
         }
     }
 
+    /// Returns true if another live copy may replace this former primary. An accepted loss rules
+    /// that out, because it may permit this copy's promotion even on timeline 0.
+    async fn has_fit_successor(&self) -> bool {
+        let Some(snapshot) = self.read_copy_snapshot().await else { return false };
+        let data = &snapshot.facts.data;
+        let ownership = TicketOwnership { holder: None, is_planned_move: true, allowed_sites: &[] };
+        let others = snapshot.facts.live_copies.iter().filter(|copy| **copy != self.local_copy);
+        data.was_promoted_last(&self.local_copy)
+            && data.accepted_loss.is_none()
+            && data.smallest_permitted_takeover_loss(others, ownership).is_ok()
+    }
+
     /// Detaches the copy from the old replication stream, and records in the ledger where its new
     /// timeline forks off (rule D5).
     async fn prepare_promotion(
@@ -98,6 +112,14 @@ impl CopyTask {
                         Err(error @ CopyError::Driver(DriverError::Timeout(..))) => Err(error),
                         Err(error) => return Err(error),
                     }
+                }
+                // The ledger would refuse this copy once it has started, which can take minutes.
+                (Ok(_), Ok(Response::Detach(DetachOutcome::HistoryLost))) => {
+                    if self.has_fit_successor().await {
+                        return Err(CopyError::HistoryLost);
+                    }
+                    sleep(COPY_FAST_POLL_INTERVAL).await;
+                    continue;
                 }
                 (Ok(observation), _) if observation.role == CopyRole::Starting => {
                     sleep(COPY_FAST_POLL_INTERVAL).await;

@@ -23,8 +23,8 @@ const BUSY_AFTER: Duration = Duration::from_secs(4);
 const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for a demotion that needs no disk.
 const STUCK_DEMOTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// A busy store with a write limit cancels a preparation at each poll.
-const MAX_PREPARATION_RETRIES: u32 = 2;
+/// A write limit or a failing `synchronize` cancels the lower priorities at each poll.
+const MAX_RETRIES: u32 = 2;
 
 /// An action cancels those of a lower priority, and waits for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,15 +154,21 @@ impl Worker {
             self.last_demotion_at.update(|last| last.max(request.issued_at));
             self.demotion_deadline.set(request.deadline);
         }
+        let may_retry = match priority {
+            // Otherwise the rest of its work would happen while clients cannot write.
+            Priority::Preparation => true,
+            // It then has the time until the next poll. On a standby, it could delay a takeover.
+            Priority::Background => self.may_be_primary.get(),
+            _ => false,
+        };
         let mut retries = 0;
         loop {
             match self.actions.run(priority, self.dispatch(request, deadline)).await {
                 Some(result) => return result,
                 None if is_demotion => {}
-                // Otherwise the rest of its work would happen while clients cannot write.
-                None if priority == Priority::Preparation
+                None if may_retry
                     && self.last_demotion_at.get() < request.issued_at
-                    && retries < MAX_PREPARATION_RETRIES =>
+                    && retries < MAX_RETRIES =>
                 {
                     retries += 1;
                 }
@@ -295,10 +301,51 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::os::unix::net::UnixStream;
+
     use super::Priority::{
         Background, EmergencyDemotion, Ordinary, PlannedDemotion, StandbyRemoval,
     };
     use super::*;
+
+    /// Returns whether `action` is still queued after that many arrivals of `rival`.
+    async fn survives(action: Action, is_primary: bool, rival: Action, count: u32) -> bool {
+        let params = [("directory", "/nonexistent/data"), ("user", "nobody")];
+        let spec = StoreSpec {
+            driver: "postgresql".to_owned(),
+            params: params.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            local_copy: "paris".parse().unwrap(),
+            addresses: BTreeMap::new(),
+            stuck_timeout: OBSERVATION_TIMEOUT,
+            is_trial: true,
+        };
+        let (profile, constructor) = crate::select_driver(&spec).unwrap();
+        let helper = HelperClient::new(UnixStream::pair().unwrap().0);
+        let worker = Worker::new(spec, profile, helper, constructor).unwrap();
+        worker.may_be_primary.set(is_primary);
+        // No action reaches the driver.
+        let _guard = worker.actions.lock.lock().await;
+        let [request, rival] = [action, rival]
+            .map(|action| Request::new(worker.spec.clone(), action, OBSERVATION_TIMEOUT));
+        let mut queued = Box::pin(worker.execute(&request));
+        for _ in 0..count {
+            assert!(timeout(Duration::ZERO, &mut queued).await.is_err());
+            assert!(timeout(Duration::ZERO, worker.execute(&rival)).await.is_err());
+        }
+        timeout(Duration::ZERO, queued).await.is_err()
+    }
+
+    #[tokio::test]
+    async fn a_primary_retries_a_cancelled_preparation_or_repair_until_its_demotion() {
+        let limit = || Action::Limit { offset: 1 };
+        for action in [Action::Prepare, Action::Reconcile] {
+            assert!(survives(action.clone(), true, limit(), MAX_RETRIES).await);
+            assert!(!survives(action.clone(), true, limit(), MAX_RETRIES + 1).await);
+            assert!(!survives(action, true, Action::Demote(Urgency::Planned), 1).await);
+        }
+        assert!(!survives(Action::Reconcile, false, Action::Detach, 1).await);
+    }
 
     #[tokio::test]
     async fn an_action_cancels_lower_priorities_and_waits_for_the_others() {

@@ -635,13 +635,12 @@ impl Driver for Patroni {
         }
         let names: String = session.value("show synchronous_standby_names").await?;
         if self.check_fallback().is_err() && names == synchronous::format_names(standbys) {
-            // The agent repeats this call at each poll, which cancels its calls of `reconcile`.
-            let _ = self.reconcile().await;
+            let _ = self.reconcile_fallback().await;
             self.check_fallback()?;
         }
         synchronous::synchronize(&self.server(), &session, standbys).await?;
         let _ = self.reconcile_fallback().await; // `reconcile` reports a failure
-        synchronous::synchronize_subscriptions(self, &self.server(), &session).await?;
+        synchronous::synchronize_subscriptions(&self.server(), &session).await?;
         self.check_fallback()
     }
 

@@ -264,7 +264,7 @@ impl Driver for Postgresql {
         synchronous::synchronize(&self.server, &session, standbys).await?;
         if !standbys.is_empty() {
             self.reconcile_failover_slots(&session).await;
-            synchronous::synchronize_subscriptions(self, &self.server, &session).await?;
+            synchronous::synchronize_subscriptions(&self.server, &session).await?;
         }
         Ok(())
     }

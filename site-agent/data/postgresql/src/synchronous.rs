@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tierce_driver_api::{Context as _, Driver, Error, Result};
+use tierce_driver_api::{Context as _, Error, Result};
 use tierce_ticket::data::StandbyName;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::observe::ServerStatus;
 use crate::server::LocalServer;
@@ -38,14 +38,11 @@ pub(crate) fn parse_names(setting: &str) -> BTreeSet<StandbyName> {
 /// # Errors
 ///
 /// Fails if a subscription is locked, or if its database admits no connection.
-pub async fn synchronize_subscriptions(
-    driver: &dyn Driver,
-    server: &LocalServer,
-    session: &Session,
-) -> Result<()> {
+pub async fn synchronize_subscriptions(server: &LocalServer, session: &Session) -> Result<()> {
     let subscriptions = ServerStatus::query(session).await?.async_subscriptions;
-    let alter_all = async {
-        for (database, name) in &subscriptions {
+    let deadline = Instant::now() + REPAIR_TIMEOUT;
+    for (database, name) in &subscriptions {
+        let alter = async {
             let writer =
                 Session::connect_to_database(server, SessionKind::Ordinary, database).await?;
             // The database's owner can preset a role. The log tells the DBA about the change.
@@ -56,15 +53,16 @@ pub async fn synchronize_subscriptions(
                  alter subscription {name} set (synchronous_commit = on); commit"
             );
             writer.execute(&sql).await?;
-        }
-        Ok::<(), Error>(())
-    };
-    let result = timeout(REPAIR_TIMEOUT, alter_all).await.context("no answer").flatten();
-    if result.is_err() {
-        // The agent repeats this call at each poll, which cancels its calls of `reconcile`.
-        let _ = timeout(REPAIR_TIMEOUT, driver.reconcile()).await;
+            Ok::<(), Error>(())
+        };
+        timeout_at(deadline, alter).await.context("no answer").flatten().with_context(|| {
+            format!(
+                "run `ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)` in the database \
+                 {database}, and remove what blocks it"
+            )
+        })?;
     }
-    result.context("cannot turn synchronous_commit on for a subscription")
+    Ok(())
 }
 
 /// Makes each later commit wait for all of `standbys`.

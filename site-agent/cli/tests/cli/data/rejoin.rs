@@ -49,6 +49,8 @@ fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     for site in [PARIS, ROME] {
         scenario.run_shell(site, "install -m 444 $DATA/PG_VERSION $DATA/read-only").unwrap();
     }
+    let log = "install -d -o postgres $DATA/log; install -m 644 $DATA/PG_VERSION $DATA/log/crash";
+    scenario.run_shell(PARIS, log).unwrap();
     // The switches must not have taken rome out of the synchronous set.
     scenario.cut_replication(5432).unwrap();
     scenario.run_database_statement(PARIS, "set synchronous_commit = local; create table own ()");
@@ -61,6 +63,7 @@ fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     scenario.cluster.net().end_isolation(PARIS);
     scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
     assert!(scenario.run_tierce_checked(ROME, "tickets history db").contains("rewound"));
+    scenario.run_shell(PARIS, "ls $DATA.saved-*/server-logs/log/crash").unwrap();
     let bytes = scenario.run_shell(ROME, "nft list table ip n | sed -n 's/.*bytes //p'").unwrap();
     assert!(bytes.trim().parse::<u64>().unwrap() < 4 * SEGMENT_BYTES, "{bytes}");
 

@@ -6,6 +6,7 @@ mod layout;
 mod relay;
 mod rewind;
 mod seed;
+mod server_logs;
 mod site_files;
 mod source;
 

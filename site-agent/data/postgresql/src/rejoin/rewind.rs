@@ -20,7 +20,7 @@ use super::layout::is_access_denied;
 use super::source::{MAX_VALUE_BYTES, SourceSession};
 use super::{
     Supervisor, copy_config_files, copy_entries, file_name, finish_as_standby, list_entries,
-    mark_finished, mark_unfinished, relay, site_files, sync_file_system,
+    mark_finished, mark_unfinished, relay, server_logs, site_files, sync_file_system,
 };
 use crate::lsn::Lsn;
 use crate::remote::{Login, RemoteServer};
@@ -119,7 +119,7 @@ pub async fn rewind(
     let read_files = READ_SOURCE_FILES.replace(":skipped", site_files::SERVER_FOLDERS);
     remote.query(server, &read_files).await.context("cannot read the primary's files")?;
     let sql = "select pg_last_wal_replay_lsn() - '0/0', (pg_control_init()).bytes_per_wal_segment,
-        current_setting('config_file')";
+        current_setting('config_file'), current_setting('log_directory')";
     let row = server.connect().await?.row(sql).await?;
     let (end, size): (u64, _) = (parse_column(&row, 0)?, SegmentSize(parse_column(&row, 1)?));
     ensure!(size.0.is_power_of_two(), "PostgreSQL has sent an invalid segment size");
@@ -129,6 +129,9 @@ pub async fn rewind(
     save_log(server, &saved, size, shared_offset..end).await?;
     let own_entries = site_files::list(&server.home, &server.directory, &config_file);
     site_files::save(&own_entries, &saved)?;
+    let log_directory: PathBuf = parse_column(&row, 3)?;
+    // The primary needs its standby more than the operator needs these files.
+    let _ = server_logs::save(server.directory.clone(), log_directory, saved.clone()).await;
     sync_file_system(&saved)?;
     let transactions = count_commits(server, &saved, timeline, shared_offset..end).await;
     let (source_timeline, flushed) = flush_source(server, remote).await?;

@@ -77,7 +77,10 @@ pub(crate) fn local_ticket_fault(
                 Finding::not_running(describe_stop_progress(status), next),
             ));
         }
-        RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
+        RunPhase::Starting => {
+            let detail = status.failure_reason.as_ref().map(|reason| format!("; {reason}"));
+            (Cause::Starting, format!("{}{}", down().next()?.id, detail.unwrap_or_default()))
+        }
         RunPhase::Running => {
             if let Some(idle) = &status.not_running_finding {
                 return Some(Fault::not_running(status.term, idle.clone()));
@@ -321,6 +324,14 @@ mod tests {
     #[test]
     fn advice_for_disabled_ipv6_survives_redaction() {
         let text = tierce_gate::vip::VipError::Ipv6Disabled.to_string();
+        assert_eq!(tierce_trace::Redactor::default().redact_text(&text), text);
+    }
+
+    #[test]
+    fn advice_for_wrong_tsig_algorithm_survives_redaction() {
+        let key = tierce_dns::TsigKey::parse("key site { algorithm hmac-md5; secret AAAA; };");
+        let text = key.unwrap_err().to_string();
+        assert!(text.contains("sha256"), "{text}");
         assert_eq!(tierce_trace::Redactor::default().redact_text(&text), text);
     }
 

@@ -100,16 +100,22 @@ impl RunnerTask {
     }
 
     /// Returns `timeout`, except for the start of a systemd unit without a configured start
-    /// timeout. That start gets at least the unit's own timeout.
-    fn effective_action_timeout(
-        &self,
+    /// timeout. That start gets at least the unit's own timeout. A promotion gets its limit from
+    /// the promotion timer, which this call starts.
+    fn assign_action_timeout(
+        &mut self,
         index: usize,
         resource_index: usize,
+        operation_id: u64,
         action: Action,
         timeout: Duration,
     ) -> Duration {
-        let settings = &self.tickets[index].settings;
+        let ticket = &mut self.tickets[index];
+        let settings = &ticket.settings;
         match (settings.components.get(resource_index), action) {
+            (Some(ServiceComponent::DataPrimary(_)), Action::Start) => {
+                ticket.promotion_timer.start(operation_id, timeout)
+            }
             (Some(ServiceComponent::Resource(spec)), Action::Start)
                 if !settings.ids_with_explicit_start_timeout.contains(&spec.id) =>
             {
@@ -135,7 +141,8 @@ impl RunnerTask {
         if action == Action::Start {
             self.preconnect_dns(index);
         }
-        let timeout = self.effective_action_timeout(index, resource_index, action, timeout);
+        let timeout =
+            self.assign_action_timeout(index, resource_index, operation_id, action, timeout);
         let managed = &mut self.tickets[index];
         let Some(component) = managed.settings.components.get(resource_index).cloned() else {
             return;
@@ -274,8 +281,9 @@ impl RunnerTask {
         index: usize,
         resource_index: usize,
         operation_id: u64,
-        action_result: ResourceActionResult,
+        mut action_result: ResourceActionResult,
     ) {
+        self.tickets[index].promotion_timer.finish(operation_id, &mut action_result);
         let should_run = self.tickets[index].state_machine.should_run();
         self.tickets[index].last_action_at = now;
         if action_result == ResourceActionResult::Ok

@@ -32,6 +32,7 @@ use super::endpoints::Endpoints;
 use super::guard;
 use super::last_lease::{self, LeaseDeadlineFile, startup_grace_deadline};
 use super::limits::{MAX_CONCURRENT_HANDLERS, MAX_CONCURRENT_STOPS};
+use super::promotion_timer::PromotionTimer;
 use super::protection::ProtectionInputs;
 use super::readiness::ReadinessChecks;
 use super::settings::{ServiceComponent, TicketSettings};
@@ -67,6 +68,7 @@ pub(super) struct ManagedTicket {
     pub(super) next_timer_at: Option<HolderTime>,
     /// The completion time of the last action. Cluster observations that began earlier are stale.
     pub(super) last_action_at: HolderTime,
+    pub(super) promotion_timer: PromotionTimer,
     pub(super) borrowers: BorrowerMonitor,
 }
 

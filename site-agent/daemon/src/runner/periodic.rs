@@ -414,7 +414,9 @@ impl RunnerTask {
         let unrecoverable_reason = self.site_monitor.unrecoverable_reason(&entry.settings.name);
         LocalTicketStatus {
             phase: entry.state_machine.phase(),
-            failure_reason: reason.map(str::to_owned),
+            failure_reason: reason
+                .map(str::to_owned)
+                .or_else(|| entry.promotion_timer.describe_retry()),
             not_running_finding: idle.clone().or_else(|| no_borrower.clone()),
             term: entry.state_machine.term(),
             stop_timeout: entry

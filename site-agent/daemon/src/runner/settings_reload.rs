@@ -12,6 +12,7 @@ use super::clock;
 use super::dns::DnsUpdateState;
 use super::endpoint_reload::EndpointReload;
 use super::event_loop::{ManagedTicket, RunnerTask};
+use super::promotion_timer::PromotionTimer;
 use super::readiness::ReadinessChecks;
 use super::settings::TicketSettings;
 
@@ -92,6 +93,7 @@ impl RunnerTask {
             dns_update: DnsUpdateState::default(),
             next_timer_at: None,
             last_action_at: now,
+            promotion_timer: PromotionTimer::default(),
             borrowers: BorrowerMonitor::default(),
             settings,
             configured_settings: configured,

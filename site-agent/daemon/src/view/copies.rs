@@ -208,6 +208,11 @@ impl AgentSnapshot {
     ) -> Option<Finding> {
         let name = &ticket.name;
         let report = self.current_copy_report(data, copy).filter(|_| !data.is_paused(copy))?;
+        let is_starting = ticket
+            .holder()
+            .filter(|grant| copy.is_at_site(grant.site))
+            .and_then(|grant| self.current_fault(ticket, grant.site))
+            .is_some_and(|fault| matches!(fault.cause, Cause::Starting | Cause::StartFailed));
         let (cause, problem, next) = match report.health {
             StoreHealth::Stuck if is_serving_primary(ticket, data, copy) => (
                 Cause::NotRunning,
@@ -219,6 +224,18 @@ impl AgentSnapshot {
                 "is stuck: its storage or its server finishes no writes",
                 remedy!("free or repair its disk, and read its server's log"),
             ),
+            // A promotion pauses the reports, and the retry of a failed one stops the server.
+            StoreHealth::Busy | StoreHealth::Unknown
+                if is_starting
+                    && data.was_promoted_last(copy)
+                    && (report.health == StoreHealth::Busy || report.driver_error.is_some()) =>
+            {
+                (
+                    Cause::Site,
+                    "did not answer at its last check, and the start has not finished",
+                    remedy!("read its server's log; a promotion is retried after start-timeout"),
+                )
+            }
             StoreHealth::Unknown
                 if report.driver_error.is_some() && is_serving_primary(ticket, data, copy) =>
             {

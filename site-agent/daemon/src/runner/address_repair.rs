@@ -25,8 +25,8 @@ const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
 /// A neighbour that misses an announcement, or a change of our MAC address, keeps its stale entry
 /// for up to hours. So renewals repeat the announcement.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
-/// A flush of fewer addresses ends long before the next renewal.
-const MIN_SLOW_FLUSH_SIZE: usize = 16;
+/// A flush has ended when no address has gone missing for this long.
+const FLUSH_SETTLE_TIME: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Default)]
 struct HeldAddress {
@@ -101,22 +101,21 @@ impl RepairTarget for AddressRepairTarget {
     }
 }
 
-/// `ip address flush` repeats until the interface is empty, so restoring many addresses during a
-/// flush would keep it running for ever.
+/// `ip address flush` repeats up to ten times until the interface is empty. Restoring addresses
+/// meanwhile would prolong the flush, and with it the outage.
 #[derive(Default)]
 struct FlushDetector {
-    /// The number of missing addresses, while it keeps growing.
-    missing_count: Option<usize>,
+    missing_count: usize,
+    settles_at: HolderTime,
+    is_flushing: bool,
 }
 
 impl FlushDetector {
-    fn observe(&mut self, missing_count: usize) {
-        let threshold = self.missing_count.unwrap_or(0) + MIN_SLOW_FLUSH_SIZE;
-        self.missing_count = (missing_count >= threshold).then_some(missing_count);
-    }
-
-    fn is_flushing(&self) -> bool {
-        self.missing_count.is_some()
+    fn observe(&mut self, now: HolderTime, missing_count: usize) {
+        if std::mem::replace(&mut self.missing_count, missing_count) != missing_count {
+            self.settles_at = now + FLUSH_SETTLE_TIME;
+        }
+        self.is_flushing = missing_count > 1 && now < self.settles_at;
     }
 }
 
@@ -162,7 +161,7 @@ impl AddressWriter {
         self.listed_at = now;
         let present: BTreeSet<IpAddr> = self.assigned.iter().map(|address| address.ip).collect();
         let missing = self.target.records().held.keys().filter(|ip| !present.contains(ip)).count();
-        self.flush_detector.observe(missing);
+        self.flush_detector.observe(now, missing);
         Ok(())
     }
 
@@ -170,7 +169,7 @@ impl AddressWriter {
     fn is_being_flushed(&self, link: Link, ip: IpAddr) -> bool {
         let mut remaining =
             self.assigned.iter().filter(|a| a.is_on(link) && a.ip.is_ipv4() == ip.is_ipv4());
-        self.flush_detector.is_flushing()
+        self.flush_detector.is_flushing
             && remaining.clone().all(|a| a.ip != ip)
             && remaining.any(|a| self.target.records().held.contains_key(&a.ip))
     }
@@ -263,11 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_lasts_while_many_more_addresses_go_missing() {
+    fn a_flush_lasts_while_addresses_keep_going_missing() {
         let mut detector = FlushDetector::default();
-        for (missing, expected) in [(3, false), (90, true), (200, true), (200, false), (90, true)] {
-            detector.observe(missing);
-            assert_eq!(detector.is_flushing(), expected, "{missing}");
+        for (millis, missing, expected) in
+            [(0, 1, false), (400, 9, true), (410, 9, true), (800, 10, true), (1200, 10, false)]
+        {
+            detector.observe(HolderTime::default() + Duration::from_millis(millis), missing);
+            assert_eq!(detector.is_flushing, expected, "at {millis} ms");
         }
     }
 }

@@ -271,7 +271,7 @@ impl StatusReader {
     }
 }
 
-async fn reuse_or(
+pub(crate) async fn reuse_or(
     kept: &RefCell<Option<Session>>,
     connect: impl Future<Output = Result<Session>>,
 ) -> Result<Session> {

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::check::{
     NEEDS_ALTER_SYSTEM, find_latent_problems, find_mode_problem, find_unlogged_table_problem,
 };
-use crate::observe::ServerStatus;
+use crate::observe::{ServerStatus, reuse_or};
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
 use crate::session::{LoginRejected, Session};
@@ -51,6 +51,8 @@ const SCAN_PAUSE_FACTOR: u32 = 100;
 pub(crate) struct UnloggedTableScan {
     /// Also set during the pause after a scan.
     has_task: Cell<bool>,
+    /// Kept between scans, because each login starts a process.
+    session: RefCell<Option<Session>>,
     problem: RefCell<Option<String>>,
     has_failed: Cell<bool>,
     failure_warning: RefCell<Option<String>>,
@@ -66,6 +68,8 @@ impl UnloggedTableScan {
         );
         if let Ok(problem) = result {
             self.problem.replace(problem);
+        } else {
+            self.session.take(); // its statement may still run
         }
     }
 }
@@ -79,7 +83,10 @@ impl Postgresql {
             let server = self.server.clone();
             tokio::task::spawn_local(async move {
                 let started_at = Instant::now();
-                let query = async { find_unlogged_table_problem(&server.connect().await?).await };
+                let query = async {
+                    let session = reuse_or(&scan.session, server.connect()).await?;
+                    find_unlogged_table_problem(&session).await
+                };
                 scan.record(timeout(SCAN_TIMEOUT, query).await.unwrap_or_else(|e| Err(e.into())));
                 let pause = started_at.elapsed() * SCAN_PAUSE_FACTOR;
                 sleep(pause.clamp(MIN_SCAN_INTERVAL, Duration::from_mins(5))).await;

@@ -19,7 +19,8 @@ use crate::server::LocalServer;
 /// The search path keeps a plain role's function or operator from replacing a built-in one. The
 /// other options override what a DBA may have set for applications.
 const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0 \
-    -c idle_session_timeout=0 -c jit=off -c default_transaction_isolation=read\\ committed";
+    -c idle_session_timeout=0 -c jit=off -c default_transaction_isolation=read\\ committed \
+    -c max_parallel_workers_per_gather=0";
 const SUPERUSER_OPTIONS: &str = "-c log_statement=none -c log_duration=off \
     -c log_min_duration_statement=-1 -c log_replication_commands=off";
 

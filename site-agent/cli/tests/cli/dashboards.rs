@@ -407,8 +407,9 @@ fn top_updates_handles_keys_and_restores_terminal() {
         path_str(&cluster.paris_socket)
     );
     terminal.press_keys(&[&format!("{command}; echo CO''DE $?"), "Enter"]);
-    let screen = terminal.wait_for_text(&["ok: 3 members agree", "next: nothing to do", "[lanes]"]);
-    for word in ["● paris", "● rome", "● zurich", "TICKET", "held", "p paris", "r rome", "q quit"]
+    // A frame is complete only when its last line has arrived.
+    let screen = terminal.wait_for_text(&["ok: 3 members agree", "next: nothing to do", "q quit"]);
+    for word in ["● paris", "● rome", "● zurich", "TICKET", "held", "p paris", "r rome", "[lanes]"]
     {
         assert!(screen.contains(word), "{word}:\n{screen}");
     }

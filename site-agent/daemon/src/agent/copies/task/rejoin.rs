@@ -34,6 +34,10 @@ impl CopyTask {
         if let Some(summary) = &self.manager.rejoin_note {
             return Ok(summary.clone()); // the copy rejoined while the request was queued
         }
+        if self.rejoin_failure.is_some() {
+            // The failed attempt has withdrawn the copy's position, and a rewind needs it.
+            let _ = Box::pin(self.reconcile(driver)).await;
+        }
         let (observation, _) = self.observe_store(driver).await;
         let snapshot = self.read_copy_snapshot().await.ok_or(CopyError::NotInLedger)?;
         let step = self.query_manager(&snapshot, &observation, |_, context| {

@@ -279,12 +279,9 @@ fn config_reference_is_up_to_date() {
         `tierce config check` checks a file, and refuses a key that is not listed here.\n\
         All sites must have the same tenant, timing, members and ticket policies.\n"
         .to_owned();
-    render_config_table(
-        &mut page,
-        &parse_config_tables(&read_file(&root.join("site-agent/config/src/types.rs"))),
-        "Config",
-        "",
-    );
+    let sources = ["site-agent/config/src/types.rs", "site-agent/config/src/types/routes.rs"]
+        .map(|path| read_file(&root.join(path)));
+    render_config_table(&mut page, &parse_config_tables(&sources.concat()), "Config", "");
     let path = docs_dir().join("reference/files.md");
     if std::env::var_os("TIERCE_WRITE").is_some() {
         return std::fs::write(&path, page).expect("docs/reference/files.md");

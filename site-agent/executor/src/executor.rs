@@ -175,8 +175,12 @@ impl Executor {
     }
 
     /// Returns `true` if a monitor has failed only for lack of its script, and nothing shows that
-    /// the started resource has ended. Never true of Tierce's own agents.
+    /// the started resource has ended, or if only the unit of a missing init script has answered.
+    /// Never true of Tierce's own agents.
     pub fn is_running_without_script(&self, spec: &ResourceSpec, monitor: &Outcome) -> bool {
+        if monitor.is_ok() {
+            return self.settings().is_init_script_missing(&spec.agent);
+        }
         monitor.status == Status::NotInstalled
             && monitor.exit_code.is_none()
             && self.settings().agent_path(&spec.agent).is_some()
@@ -201,8 +205,7 @@ impl Executor {
                     self.0.systemd.is_still_stopped(&unit) && !self.may_be_running(&spec.id)
                 })
             }
-            Status::NotInstalled => true, // a resource that has run gets `Error` instead
-            Status::NotConfigured => !self.may_be_running(&spec.id),
+            Status::NotInstalled | Status::NotConfigured => !self.may_be_running(&spec.id),
             _ => false,
         }
     }

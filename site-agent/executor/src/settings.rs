@@ -114,6 +114,19 @@ impl Settings {
             && self.drop_in_dir().is_some_and(is_generated)
     }
 
+    /// Returns `true` if the agent's unit was generated from an init script that is now gone. The
+    /// unit's file decides, because a native unit needs no script.
+    pub(crate) fn is_init_script_missing(&self, agent: &AgentName) -> bool {
+        let script = self.init_script_dir.join(&agent.agent_type);
+        let source = format!("SourcePath={}", script.display());
+        matches!(agent.class, AgentClass::Lsb | AgentClass::Service)
+            && matches!(script.try_exists(), Ok(false))
+            && self.drop_in_dir().zip(self.agent_unit_name(agent)).is_some_and(|(dir, unit)| {
+                std::fs::read_to_string(dir.with_file_name("generator.late").join(unit))
+                    .is_ok_and(|text| text.lines().any(|line| line == source))
+            })
+    }
+
     /// [`Self::runtime_unit_dir`], if systemd has booted this machine.
     pub(crate) fn drop_in_dir(&self) -> Option<&Path> {
         self.runtime_unit_dir.as_deref().filter(|dir| dir.is_dir())

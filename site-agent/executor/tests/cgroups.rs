@@ -454,3 +454,35 @@ async fn killing_leftover_process_proves_stop_unless_daemon_was_restarted_by_han
         assert_eq!([outcome.is_ok(), holder.guard_has_stop_proof()], [has_crashed; 2], "{outcome}");
     }
 }
+
+#[tokio::test]
+async fn only_a_contained_daemon_stops_without_its_script() {
+    let Some(holder) = TicketHolderNode::new() else { return };
+    for (id, contained) in [("db", Some(true)), ("other", None)] {
+        let spec = holder.install_daemonizing_agent(id, contained, "");
+        holder.start_daemon(&spec).await;
+        fs::remove_file(holder.node.executor.settings().agent_path(&spec.agent).unwrap()).unwrap();
+        let outcome = holder.run_action(&spec, Action::Stop).await;
+        assert_eq!(outcome.is_ok(), contained.is_some(), "{outcome}");
+    }
+}
+
+#[tokio::test]
+async fn missing_script_of_uncontained_resource_gives_guard_no_stop_proof() {
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("mount", None, "start) ;;");
+    assert!(holder.run_action(&spec, Action::Start).await.is_ok());
+    fs::remove_file(holder.node.executor.settings().agent_path(&spec.agent).unwrap()).unwrap();
+    assert_eq!(holder.run_action(&spec, Action::Stop).await.status, Status::Error);
+    assert!(!holder.guard_has_stop_proof());
+}
+
+#[tokio::test]
+async fn unreadable_record_of_uncontained_resource_gives_guard_no_stop_proof() {
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("mount", None, "start) ;;");
+    assert!(holder.run_action(&spec, Action::Start).await.is_ok());
+    fs::write(holder.node.executor.record_store().path(&spec.id, false), "{").unwrap();
+    assert_eq!(holder.run_action(&spec, Action::Stop).await.status, Status::Error);
+    assert!(!holder.guard_has_stop_proof());
+}

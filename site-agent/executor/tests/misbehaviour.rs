@@ -329,6 +329,18 @@ async fn missing_agent_is_error_if_resource_has_run() {
 }
 
 #[tokio::test]
+async fn not_installed_is_no_proof_for_a_started_resource() {
+    let node = test_node();
+    let spec = node.install_agent("Mount", "[ $1 = start ] || exit 5");
+    let context = ActionContext::default();
+    let outcome = node.executor.run(&spec, Action::Stop, &context).await;
+    assert!(node.executor.outcome_proves_unusable(&spec, &outcome));
+    assert!(node.executor.run(&spec, Action::Start, &context).await.is_ok());
+    let restarted = Executor::new(executor_settings(node.dir.path())).unwrap();
+    assert!(!restarted.outcome_proves_unusable(&spec, &outcome));
+}
+
+#[tokio::test]
 async fn actions_of_one_resource_run_serially_in_order() {
     let node = test_node();
     let spec = node.install_agent(

@@ -604,3 +604,19 @@ async fn masking_or_removing_a_unit_does_not_hide_its_processes() {
         assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
     }
 }
+
+#[tokio::test]
+async fn missing_init_script_is_reported_only_for_a_generated_unit() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    fixture.create_runtime_unit_dir();
+    fixture.with_web_unit(|unit| unit.active_state = "active");
+    let (node, spec) = (&fixture.node, ResourceSpec::new("u", "lsb:web").unwrap());
+    let monitor = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
+    assert!(!node.executor.is_running_without_script(&spec, &monitor));
+    let unit = format!("[Unit]\nSourcePath={}\n", node.temp_path("init.d/web").display());
+    std::fs::create_dir(node.temp_path("generator.late")).unwrap();
+    std::fs::write(node.temp_path("generator.late/web.service"), unit).unwrap();
+    assert!(node.executor.is_running_without_script(&spec, &monitor));
+    node.install_init_script("web", "exit 0");
+    assert!(!node.executor.is_running_without_script(&spec, &monitor));
+}

@@ -155,7 +155,11 @@ impl Executor {
         };
         let result = async {
             let outcome = stop.stop_and_escalate(interrupted.as_mut()).await?;
-            if is_successful_stop(&outcome) || self.outcome_proves_unusable(spec, &outcome) {
+            // With an unreadable record, the action may have had other parameters than the start.
+            let is_conclusive = is_contained || self.record_store().get(&spec.id, false).is_ok();
+            if is_conclusive && is_successful_stop(&outcome)
+                || self.outcome_proves_unusable(spec, &outcome)
+            {
                 let drain_timeout = stop
                     .leases
                     .time_until_earliest(|lease| lease.stop_at)

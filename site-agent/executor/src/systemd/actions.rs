@@ -156,6 +156,13 @@ pub(super) async fn stop_group(
     for unit in group.units().filter(|unit| unit.properties.freezer_state == "frozen") {
         ignore_job_refusal(&unit.name, manager.thaw_unit(&unit.name).await)?;
     }
+    // The observation before the stop gives up on a slow systemd, and the stop ends the parents.
+    if permit::path_required_by(group.root()).is_some()
+        && let Err(error) =
+            Box::pin(scopes::record_child_scopes(manager, cleanup.root, group)).await
+    {
+        tracing::warn!(unit = cleanup.root, %error, "cannot record the scopes of child processes");
+    }
     let (root, mut job) = (&group.root().name, "done".to_owned());
     for mut batch in group.stop_batches() {
         // A masked unit waits for the return of its stop commands, but only under a lease.

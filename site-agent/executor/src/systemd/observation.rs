@@ -52,20 +52,10 @@ impl SystemdClient {
         let manager = self.connect().await?;
         let unit = manager.load_unit(root).await?;
         let group = Box::pin(self.discover_group(&manager, root, unit)).await?;
-        let mut escape = escape::find_escape_in_group(&group);
-        let mut cgroups = Vec::new();
-        for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {
-            let cgroup = unit.exec.control_group.clone();
-            cgroups.push(cgroup.clone());
-            if unit.is_worker_service() {
-                let processes = manager.list_processes(&unit.name).await?;
-                let escape::ProcessEscapeEvidence { escape: process_escape, scopes } =
-                    run_blocking(move || escape::find_escapes_in_processes(&cgroup, &processes))
-                        .await;
-                escape = escape.or(process_escape);
-                scopes::record_scopes(&manager, root, scopes, ScopeOwnership::Certain).await?;
-            }
-        }
+        let process_escape = Box::pin(scopes::record_child_scopes(&manager, root, &group)).await?;
+        let mut escape = escape::find_escape_in_group(&group).or(process_escape);
+        let cgroups = group.units().map(|unit| unit.exec.control_group.clone());
+        let cgroups: Vec<_> = cgroups.filter(|cgroup| !cgroup.is_empty()).collect();
         let is_idle = cgroups.is_empty()
             && group
                 .units()

@@ -14,10 +14,12 @@ use serde::{Deserialize, Serialize};
 use tierce_sys::fs::AtomicWrite;
 use tokio::sync::Semaphore;
 
+use super::escape::find_escapes_in_processes;
 use super::group::UnitGroup;
 use super::manager::ManagerProxy;
 use super::unit::{ExecCommand, Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, run_blocking};
+use crate::containment::CgroupEscape;
 use crate::limits::UNIT_EFFECT_ATTRIBUTION_WINDOW;
 
 const SCOPE_RECORD_DIR: &str = "/run/tierce/scopes";
@@ -64,6 +66,27 @@ fn has_certain_owner(scope: &str) -> bool {
     let files = fs::read_dir(SCOPE_RECORD_DIR).into_iter().flatten().flatten();
     let mut records = files.filter_map(|file| read_scope_record_file(&file.path()).ok());
     records.any(|scopes| scopes.get(scope) == Some(&ScopeOwnership::Certain))
+}
+
+/// Records the scopes that hold children of the group's services. Returns the first sign that their
+/// processes have effects outside their cgroups.
+pub(super) async fn record_child_scopes(
+    manager: &ManagerProxy,
+    root: &str,
+    group: &UnitGroup,
+) -> Result<Option<CgroupEscape>, UnitError> {
+    let mut escape = None;
+    for unit in group.units() {
+        let cgroup = unit.exec.control_group.clone();
+        if cgroup.is_empty() || !unit.is_worker_service() {
+            continue;
+        }
+        let processes = manager.list_processes(&unit.name).await?;
+        let evidence = run_blocking(move || find_escapes_in_processes(&cgroup, &processes)).await;
+        escape = escape.or(evidence.escape);
+        record_scopes(manager, root, evidence.scopes, ScopeOwnership::Certain).await?;
+    }
+    Ok(escape)
 }
 
 /// Adds scopes to the record of a resource, and drops those that have ended.

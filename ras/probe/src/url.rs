@@ -8,9 +8,25 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tierce_dns::{Name, RecordType};
 use ureq::http::Uri;
 
+use self::ParseUrlError::Malformed;
+
+/// A login without an account would not avoid a block: the server may assign an unknown user the
+/// plugin of any real account, and then counts that handshake as an error too.
+const MYSQL_PORT: u16 = 3306;
+/// The query with which the operator states that the server never blocks a probing host.
+const NO_HOST_BLOCKING: &str = "host-blocking=off";
+
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}; write tcp://HOST:PORT, http://HOST/PATH, https://HOST/PATH or dns://SERVER/NAME")]
-pub struct ParseUrlError(&'static str);
+pub enum ParseUrlError {
+    #[error("{0}; write tcp://HOST:PORT, http://HOST/PATH, https://HOST/PATH or dns://SERVER/NAME")]
+    Malformed(&'static str),
+    #[error(
+        "MariaDB and MySQL block a host after 100 such probes (error 1129); probe an HTTP health \
+         check, or set max_connect_errors = 4294967295 on each server and append \
+         ?{NO_HOST_BLOCKING} to the URL"
+    )]
+    HostBlocking,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
@@ -21,7 +37,7 @@ pub(crate) enum Protocol {
 }
 
 /// One of these, each with an optional `:PORT`:
-/// - `tcp://HOST:PORT` only connects.
+/// - `tcp://HOST:PORT` only connects. Port 3306 needs `?host-blocking=off`.
 /// - `http://HOST/PATH` and `https://HOST/PATH` send a GET, and expect a status of 2xx or 3xx.
 /// - `dns://SERVER/NAME?type=TYPE` expects a record of that type, by default A (RFC 4501).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,19 +61,6 @@ impl ProbeUrl {
         self.protocol == Protocol::Https
     }
 
-    /// Returns a warning and its remedy if the usual server at this port blocks hosts that probe.
-    ///
-    /// A login without an account is no cure: the server may assign an unknown user the plugin of
-    /// any real account, and then counts that handshake as an error too.
-    pub fn host_blocking_warning(&self) -> Option<(&'static str, &'static str)> {
-        const MYSQL_PORT: u16 = 3306;
-        (self.protocol == Protocol::Tcp && self.port == MYSQL_PORT).then_some((
-            "by default, MariaDB and MySQL block a host after 100 such probes (error 1129)",
-            "probe an HTTP health check instead, or make sure that each server has \
-             skip_name_resolve or max_connect_errors = 4294967295",
-        ))
-    }
-
     /// Returns the URL without its path and query, which may contain a secret.
     pub fn origin(&self) -> String {
         let (scheme, host) = (self.uri.scheme_str(), self.uri.host());
@@ -77,24 +80,33 @@ impl FromStr for ProbeUrl {
     type Err = ParseUrlError;
 
     fn from_str(text: &str) -> Result<Self, ParseUrlError> {
-        let uri: Uri = text.parse().map_err(|_| ParseUrlError("this is no URL"))?;
+        let uri: Uri = text.parse().map_err(|_| Malformed("this is no URL"))?;
         let (protocol, default_port) = match uri.scheme_str() {
-            Some("tcp") if uri.path() == "/" && uri.query().is_none() => (Protocol::Tcp, None),
-            Some("tcp") => return Err(ParseUrlError("tcp has no path")),
+            Some("tcp")
+                if uri.path() == "/" && uri.query().is_none_or(|q| q == NO_HOST_BLOCKING) =>
+            {
+                (Protocol::Tcp, None)
+            }
+            Some("tcp") => {
+                return Err(Malformed("tcp has no path, and only the option ?host-blocking=off"));
+            }
             Some("http") => (Protocol::Http, Some(80)),
             Some("https") => (Protocol::Https, Some(443)),
             Some("dns") => (parse_dns_question(&uri)?, Some(53)),
-            _ => return Err(ParseUrlError("the scheme is not supported")),
+            _ => return Err(Malformed("the scheme is not supported")),
         };
         let authority = uri.authority().filter(|authority| !authority.host().is_empty());
-        let authority = authority.ok_or(ParseUrlError("the host is missing"))?;
+        let authority = authority.ok_or(Malformed("the host is missing"))?;
         if authority.as_str().contains('@') {
-            return Err(ParseUrlError("a probe sends no user name or password"));
+            return Err(Malformed("a probe sends no user name or password"));
         }
         let has_port = authority.as_str() != authority.host();
         let port = if has_port { authority.port_u16() } else { default_port };
         let port = port.filter(|port| *port != 0);
-        let port = port.ok_or(ParseUrlError("the port is missing or invalid"))?;
+        let port = port.ok_or(Malformed("the port is missing or invalid"))?;
+        if protocol == Protocol::Tcp && port == MYSQL_PORT && uri.query().is_none() {
+            return Err(ParseUrlError::HostBlocking);
+        }
         Ok(Self { uri, protocol, port })
     }
 }
@@ -106,14 +118,18 @@ fn parse_dns_question(uri: &Uri) -> Result<Protocol, ParseUrlError> {
         query.strip_prefix("type=")?.to_ascii_uppercase().parse().ok()
     });
     Ok(Protocol::Dns(
-        name.ok_or(ParseUrlError("the name to look up is missing or invalid"))?,
-        kind.ok_or(ParseUrlError("the only option of dns is a record type, as in ?type=AAAA"))?,
+        name.ok_or(Malformed("the name to look up is missing or invalid"))?,
+        kind.ok_or(Malformed("the only option of dns is a record type, as in ?type=AAAA"))?,
     ))
 }
 
 impl fmt::Display for ProbeUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.protocol == Protocol::Tcp { f.write_str(&self.origin()) } else { self.uri.fmt(f) }
+        match (&self.protocol, self.uri.query()) {
+            (Protocol::Tcp, None) => f.write_str(&self.origin()),
+            (Protocol::Tcp, Some(query)) => write!(f, "{}?{query}", self.origin()),
+            _ => self.uri.fmt(f),
+        }
     }
 }
 

@@ -98,11 +98,6 @@ impl ConfigChecker {
                 "use the address that clients use",
             );
         }
-        for ProbeConfig { url, .. } in &ticket.probes {
-            if let Some((message, hint)) = url.host_blocking_warning() {
-                self.report_warning(&format!("{location}, probe {}", url.origin()), message, hint);
-            }
-        }
     }
 }
 
@@ -128,12 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_tcp_probe_of_the_mysql_port_warns_of_blocked_hosts() {
-        for (url, count) in [("tcp://db:3306", 1), ("tcp://db:5432", 0), ("http://db:3306/", 0)] {
-            let ticket = format!("[[ticket]]\nname = 'shop'\nprobe = [{{ url = '{url}' }}]");
-            let diagnostics = crate::check::check_config(&parse_with(&ticket).unwrap());
-            let warnings = diagnostics.iter().filter(|d| d.message.contains("error 1129"));
-            assert_eq!(warnings.count(), count, "{url}");
+    fn tcp_probe_of_the_mysql_port_is_refused_unless_host_blocking_is_off() {
+        let parse = |url: &str| {
+            parse_with(&format!("[[ticket]]\nname = 'shop'\nprobe = [{{ url = '{url}' }}]"))
+        };
+        assert!(parse("tcp://db:3306").unwrap_err().contains("error 1129"));
+        assert!(parse("tcp://db:3306?host-blocking=on").is_err());
+        for url in ["tcp://db:3306?host-blocking=off", "tcp://db:5432", "http://db:3306/"] {
+            assert!(toml::to_string(&parse(url).unwrap()).unwrap().contains(url), "{url}");
         }
     }
 

@@ -81,11 +81,6 @@ impl ProbeTarget {
         self.probe.url.host()
     }
 
-    pub(super) fn host_blocking_warning(&self) -> Option<String> {
-        let (message, hint) = self.probe.url.host_blocking_warning()?;
-        Some(format!("warning: {self}: {message}; {hint}"))
-    }
-
     /// Makes one attempt, bounded by `PROBE_TIMEOUT`.
     pub(super) async fn probe(&self) -> Result<(), ProbeError> {
         Ok(self.probe.run().await?)

@@ -180,9 +180,6 @@ pub(super) fn run_live_ticket_drill(
         let text = "the ticket has no probe, so the best verdict is \"not verified\"";
         timeline.log(EventCategory::Drill, text);
     }
-    for warning in drill.probes.iter().filter_map(ProbeTarget::host_blocking_warning) {
-        timeline.log(EventCategory::Drill, warning);
-    }
     report.preflight = preflight::run_checks(&cluster);
     log_checks(&report.preflight, &timeline);
     let (Some(home), Some(to), true) = (

@@ -36,12 +36,20 @@ struct HeldAddress {
     error: Option<String>,
 }
 
+impl HeldAddress {
+    /// True if only another program can have removed the address.
+    fn should_exist(&self, now: HolderTime) -> bool {
+        self.error.is_none() && now < self.expires_at
+    }
+}
+
 #[derive(Default)]
 struct AddressRecords {
     held: BTreeMap<IpAddr, HeldAddress>,
     /// The addresses that Tierce sets, and that no gate would silence at a standby.
     ungated: BTreeSet<IpAddr>,
     restored: Vec<IpAddr>,
+    listing_error: Option<String>,
 }
 
 /// The runner and the refresher's thread record in it what they have set.
@@ -82,6 +90,15 @@ impl RepairTarget for AddressRepairTarget {
                     format!("the service address {ip} cannot be set: {}", held.error.as_ref()?);
                 Some(Finding::site_fault(text, remedy!("ip address show")))
             }));
+            // Without a held address, no renewal would clear the error.
+            if !records.held.is_empty()
+                && let Some(error) = &records.listing_error
+            {
+                let text = format!("the service addresses cannot be checked: {error}");
+                report
+                    .unrepaired_faults
+                    .push(Finding::site_fault(text, remedy!("ip address show")));
+            }
             records.ungated.iter().filter(|ip| !records.held.contains_key(ip)).copied().collect()
         };
         // Such an address is left in place, because the machine's own network may depend on it.
@@ -122,6 +139,8 @@ impl FlushDetector {
 /// Carries out the refreshes on the refresher's thread.
 pub(super) struct AddressWriter {
     vip: VipManager,
+    /// Tests replace it, because they cannot make the kernel fail.
+    list_addresses: fn(&mut VipManager) -> Result<Vec<AssignedAddress>, VipError>,
     target: AddressRepairTarget,
     /// One listing serves all addresses of a renewal.
     assigned: Vec<AssignedAddress>,
@@ -135,6 +154,7 @@ impl AddressWriter {
         let vip = VipManager::open()?;
         Ok(Self {
             vip,
+            list_addresses: VipManager::list_addresses,
             target,
             assigned: Vec::new(),
             listed_at: HolderTime::default(),
@@ -157,10 +177,17 @@ impl AddressWriter {
 
     fn update_listing(&mut self) -> Result<(), VipError> {
         let now = clock::now();
-        self.assigned = self.vip.list_addresses()?;
+        // After a failure, no repair may rely on the previous listing.
+        self.assigned.clear();
+        self.listed_at = HolderTime::default();
+        let listing = (self.list_addresses)(&mut self.vip);
+        self.target.records().listing_error = listing.as_ref().err().map(ToString::to_string);
+        self.assigned = listing?;
         self.listed_at = now;
         let present: BTreeSet<IpAddr> = self.assigned.iter().map(|address| address.ip).collect();
-        let missing = self.target.records().held.keys().filter(|ip| !present.contains(ip)).count();
+        let records = self.target.records();
+        let expected = records.held.iter().filter(|(_, held)| held.should_exist(now));
+        let missing = expected.filter(|(ip, _)| !present.contains(*ip)).count();
         self.flush_detector.observe(now, missing);
         Ok(())
     }
@@ -200,9 +227,9 @@ impl AddressWriter {
         let AddressRefresh { ip, prefix_len, .. } = *refresh;
         let link = self.vip.find_link(interface)?;
         let previous = self.target.records().held.get(&ip).cloned();
-        if previous.as_ref().is_none_or(|held| self.listed_at <= held.checked_at) {
-            self.update_listing()?;
-        }
+        // Only the search for drift needs the listing. Without a renewal, the address expires.
+        let has_listing = previous.as_ref().is_some_and(|held| held.checked_at < self.listed_at)
+            || self.update_listing().is_ok();
         let now = clock::now();
         if now >= refresh.deadline {
             return Ok(());
@@ -212,7 +239,8 @@ impl AddressWriter {
         } else {
             refresh.deadline.since(now)
         };
-        if self.is_being_flushed(link, ip) {
+        let should_exist = previous.as_ref().is_some_and(|held| held.should_exist(now));
+        if should_exist && self.is_being_flushed(link, ip) {
             // The next renewal then lists the addresses again, and counts this one as drift.
             self.target.record_assignment(ip, lifetime);
             return Ok(());
@@ -241,10 +269,12 @@ impl AddressWriter {
         self.vip.add_address(link, ip, prefix_len, lifetime)?;
         self.target.record_assignment(ip, lifetime);
         if has_placeholder && prefix_len != 32 {
-            self.vip.delete_address(link, ip, 32)?;
+            let _ = self.vip.delete_address(link, ip, 32); // otherwise it expires
         }
         let announce_at = self.next_announcements.entry(ip).or_insert(now + ANNOUNCE_INTERVAL);
-        if !is_intact && previous.is_some_and(|held| now < held.expires_at || held.error.is_some())
+        if has_listing
+            && !is_intact
+            && previous.is_some_and(|held| now < held.expires_at || held.error.is_some())
         {
             self.target.records().restored.push(ip);
             *announce_at = now;
@@ -270,5 +300,56 @@ mod tests {
             detector.observe(HolderTime::default() + Duration::from_millis(millis), missing);
             assert_eq!(detector.is_flushing, expected, "at {millis} ms");
         }
+    }
+
+    /// Returns a writer in a new network namespace.
+    fn isolated_writer() -> AddressWriter {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        AddressWriter::open(AddressRepairTarget::default()).unwrap()
+    }
+
+    fn assert_renewal_sets(writer: &mut AddressWriter, ip: IpAddr) {
+        writer.apply(&AddressRefresh {
+            ip,
+            prefix_len: 32,
+            interface: Some("lo".into()),
+            deadline: clock::now() + Duration::from_secs(50),
+            outlives_lease: false,
+        });
+        assert!(writer.vip.list_addresses().unwrap().iter().any(|a| a.ip == ip), "{ip}");
+    }
+
+    #[tokio::test]
+    async fn a_failed_listing_is_reported_and_does_not_stop_renewals() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        let mut writer = isolated_writer();
+        writer.list_addresses = |_| Err(VipError::NotPermitted);
+        let ip = IpAddr::from([10, 9, 0, 1]);
+        for _ in 0..2 {
+            assert_renewal_sets(&mut writer, ip);
+        }
+        let report = writer.target.reconcile().await;
+        assert_eq!((report.unrepaired_faults.len(), report.repairs.len()), (1, 0));
+        writer.list_addresses = VipManager::list_addresses;
+        assert_renewal_sets(&mut writer, ip);
+        assert!(writer.target.reconcile().await.unrepaired_faults.is_empty());
+    }
+
+    #[test]
+    fn expired_addresses_are_neither_a_flush_nor_drift() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        let mut writer = isolated_writer();
+        let [present, expired @ ..] = [1_u8, 2, 3].map(|host| IpAddr::from([10, 9, 0, host]));
+        assert_renewal_sets(&mut writer, present);
+        let held = HeldAddress { checked_at: clock::now(), ..HeldAddress::default() };
+        writer.target.records().held.extend(expired.map(|ip| (ip, held.clone())));
+        for ip in expired {
+            assert_renewal_sets(&mut writer, ip);
+        }
+        assert!(writer.target.records().restored.is_empty());
     }
 }

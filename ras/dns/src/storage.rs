@@ -11,10 +11,9 @@ use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::{CompareAndSwapOutcome, FenceRecord, Nonce};
-use crate::rfc2136::Rfc2136Updater;
-use crate::route53::Route53Updater;
-use crate::settings::{Primary, Settings};
+use crate::settings::Settings;
 use crate::transport::ExchangeError;
+use crate::update::ZoneUpdater;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StorageTestOutcome {
@@ -36,43 +35,36 @@ pub async fn test_storage(
     let (names, nonce) = (settings.validated_names()?, Nonce::random()?);
     let server = settings.primary.endpoint();
     let read_error = |failure: ExchangeError| failure.into_query_error(server);
-    // After a lost race or response, any change of the record is a proof, whoever has made it.
-    let (swap, has_changed) = match &settings.primary {
-        Primary::Server(primary) => {
-            let mut updater = Rfc2136Updater::new(primary.clone());
+    let mut zone = ZoneUpdater::new(settings.primary.clone());
+    let (swap, fence) = match &mut zone {
+        ZoneUpdater::Server(updater) => {
             let read = updater.read_fence_and_build_replacement(&names, deadline).await;
             let Some(observed) = read.map_err(read_error)? else {
                 return Ok(StorageTestOutcome::NoFence);
             };
             let settings = Settings { ttl: observed.raw.ttl, ..settings.clone() };
-            let (renewed, fence) =
-                (FenceRecord { nonce, ..observed.parsed.clone() }, observed.parsed);
-            let swap = updater.compare_and_swap(&settings, &names, &renewed, deadline).await;
-            let has_changed = is_unconfirmed(&swap)
-                && updater
-                    .read_records(&names, deadline)
-                    .await
-                    .is_ok_and(|served| served.fence.as_ref() != Some(&fence));
-            (swap, has_changed)
+            let renewed = FenceRecord { nonce, ..observed.parsed.clone() };
+            (updater.compare_and_swap(&settings, &names, &renewed, deadline).await, observed.parsed)
         }
-        Primary::Route53(zone) => {
-            let mut updater = Route53Updater::new(zone.clone());
+        ZoneUpdater::Route53(updater) => {
             let read = updater.read_records(&names, deadline).await;
             let Some(fence) = read.map_err(read_error)?.fence else {
                 return Ok(StorageTestOutcome::NoFence);
             };
             let renewed = FenceRecord { nonce, ..fence.clone() };
-            let swap = updater.replace_fence(&renewed, deadline).await;
-            let has_changed = is_unconfirmed(&swap)
-                && updater
-                    .read_records(&names, deadline)
-                    .await
-                    .is_ok_and(|served| served.fence.as_ref() != Some(&fence));
-            (updater.take_rejection().map_or(swap, Err), has_changed)
+            (updater.replace_fence(&renewed, deadline).await, fence)
         }
     };
-    if has_changed {
+    // After a lost race or response, any change of the record is a proof, whoever has made it.
+    if is_unconfirmed(&swap)
+        && zone.read_records(&names, deadline).await.is_ok_and(|served| served.fence != Some(fence))
+    {
         return Ok(StorageTestOutcome::Stored);
+    }
+    if let ZoneUpdater::Route53(updater) = &mut zone
+        && let Some(rejection) = updater.take_rejection()
+    {
+        return Err(rejection);
     }
     match swap? {
         CompareAndSwapOutcome::Written => Ok(StorageTestOutcome::Stored),

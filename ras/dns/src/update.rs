@@ -61,9 +61,29 @@ pub struct PreparedUpdate {
 }
 
 #[derive(Debug)]
-enum ZoneUpdater {
+pub(crate) enum ZoneUpdater {
     Server(Box<rfc2136::Rfc2136Updater>),
     Route53(Box<route53::Route53Updater>),
+}
+
+impl ZoneUpdater {
+    pub(crate) fn new(primary: Primary) -> Self {
+        match primary {
+            Primary::Server(server) => Self::Server(Box::new(rfc2136::Rfc2136Updater::new(server))),
+            Primary::Route53(zone) => Self::Route53(Box::new(route53::Route53Updater::new(zone))),
+        }
+    }
+
+    pub(crate) async fn read_records(
+        &mut self,
+        names: &ValidatedNames,
+        deadline: Instant,
+    ) -> Result<ServedRecords, ExchangeError> {
+        match self {
+            Self::Server(updater) => updater.read_records(names, deadline).await,
+            Self::Route53(updater) => updater.read_records(names, deadline).await,
+        }
+    }
 }
 
 /// The fence record as it was read ahead of a write. Only the next write attempt uses it.
@@ -89,14 +109,7 @@ impl PreparedUpdate {
     pub fn new(settings: Settings) -> Result<Self, DnsError> {
         settings.validate()?;
         let names = settings.validated_names()?;
-        let updater = match settings.primary.clone() {
-            Primary::Server(server) => {
-                ZoneUpdater::Server(Box::new(rfc2136::Rfc2136Updater::new(server)))
-            }
-            Primary::Route53(zone) => {
-                ZoneUpdater::Route53(Box::new(route53::Route53Updater::new(zone)))
-            }
-        };
+        let updater = ZoneUpdater::new(settings.primary.clone());
         Ok(Self { settings, names, updater, cached_fence_read: None })
     }
 
@@ -141,10 +154,7 @@ impl PreparedUpdate {
     /// record is invalid.
     pub async fn read_records(&mut self, deadline: Instant) -> Result<ServedRecords, DnsError> {
         self.cached_fence_read = None;
-        let served = match &mut self.updater {
-            ZoneUpdater::Server(updater) => updater.read_records(&self.names, deadline).await,
-            ZoneUpdater::Route53(updater) => updater.read_records(&self.names, deadline).await,
-        };
+        let served = self.updater.read_records(&self.names, deadline).await;
         served.map_err(|failure| failure.into_query_error(self.settings.primary.endpoint()))
     }
 

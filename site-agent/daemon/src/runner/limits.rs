@@ -50,6 +50,8 @@ pub const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub const DNS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks must fail for this long before status reports them. A name server restarts faster.
 pub const DNS_FAILURE_GRACE: Duration = Duration::from_secs(4);
+/// A new reason for the same kind of error is reported once it has been steady for this long.
+pub const DNS_REASON_SETTLE_TIME: Duration = Duration::from_secs(10);
 pub const MAX_CONCURRENT_DNS_CHECKS: usize = 64;
 /// Replaces [`DNS_CHECK_INTERVAL`], because AWS allows an account only five requests a second.
 pub const ROUTE53_CHECK_INTERVAL: Duration = Duration::from_secs(15);

@@ -15,8 +15,8 @@ use tierce_ticket::report::Fault;
 use tierce_ticket::time::HolderTime;
 
 use crate::runner::limits::{
-    DNS_CHECK_INTERVAL, DNS_FAILURE_GRACE, DNS_PROPAGATION_TIMEOUT, DNS_RETRY_INTERVAL,
-    ROUTE53_CHECK_INTERVAL, ROUTE53_WRITE_TEST_INTERVAL,
+    DNS_CHECK_INTERVAL, DNS_FAILURE_GRACE, DNS_PROPAGATION_TIMEOUT, DNS_REASON_SETTLE_TIME,
+    DNS_RETRY_INTERVAL, ROUTE53_CHECK_INTERVAL, ROUTE53_WRITE_TEST_INTERVAL,
 };
 
 /// One name at one primary.
@@ -93,12 +93,15 @@ pub(super) struct CheckOutcome {
 struct ErrorDebouncer {
     reported: Option<DnsError>,
     failing_since: Option<HolderTime>,
+    /// The last check's error, and the time since which each check has returned it.
+    latest: Option<(DnsError, HolderTime)>,
 }
 
 impl ErrorDebouncer {
     /// An error is reported once it has lasted for `DNS_FAILURE_GRACE`, and withdrawn after two
-    /// successes in a row. Its text stays the same while its kind does.
+    /// successes in a row. One of the same kind replaces it after `DNS_REASON_SETTLE_TIME`.
     fn record(&mut self, now: HolderTime, error: Option<DnsError>, is_immediate: bool) {
+        let previous = self.latest.take();
         let Some(error) = error else {
             if self.failing_since.take().is_none() || is_immediate {
                 self.reported = None;
@@ -110,7 +113,10 @@ impl ErrorDebouncer {
             discriminant(reported) == discriminant(&error)
                 || reported.is_unanswered() && error.is_unanswered()
         });
-        if (has_lasted || is_immediate) && !is_same_kind {
+        let steady_since = previous.filter(|(last, _)| *last == error).map_or(now, |(_, at)| at);
+        self.latest = Some((error.clone(), steady_since));
+        let is_steady = now.since(steady_since) >= DNS_REASON_SETTLE_TIME;
+        if (has_lasted || is_immediate) && (!is_same_kind || is_steady) {
             self.reported = Some(error);
         }
     }
@@ -477,5 +483,30 @@ impl TicketNames {
             }
         }
         status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_steady_reason_replaces_the_reported_one() {
+        let server = DnsEndpoint::Route53;
+        let refused = DnsError::Unreachable { server, reason: "connection refused".into() };
+        let silent = DnsError::NoResponse { server };
+        let mut errors = ErrorDebouncer::default();
+        for (seconds, error, expected) in [
+            (0, &refused, &refused),
+            (10, &silent, &refused),
+            (20, &refused, &refused),
+            (30, &silent, &refused),
+            (39, &silent, &refused),
+            (40, &silent, &silent),
+        ] {
+            let now = HolderTime::default() + Duration::from_secs(seconds);
+            errors.record(now, Some(error.clone()), true);
+            assert_eq!(errors.reported.as_ref(), Some(expected), "at {seconds} s");
+        }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -20,6 +20,8 @@ use tokio::time::sleep;
 
 use crate::error::NodeRuntimeError;
 use crate::limits::MIN_RECURRING_OPERATION_INTERVAL;
+use crate::observation::primary::PRIMARY_AGENT_TYPE;
+use crate::promotion_timeout::PromotionTimeouts;
 use crate::settings::NodeSettings;
 
 /// The Pacemaker feature set that is reported to resource agents. They infer from it which options
@@ -37,6 +39,7 @@ pub(crate) struct ActionExecutor {
     required_tickets: Vec<String>,
     /// The resources whose last start has lacked a program or a parameter.
     rejected_starts: Arc<Mutex<BTreeSet<String>>>,
+    promotion_timeouts: Arc<Mutex<PromotionTimeouts>>,
 }
 
 impl ActionExecutor {
@@ -98,6 +101,7 @@ impl ActionExecutor {
             resource_agent_env: Arc::new(env),
             required_tickets: Vec::new(),
             rejected_starts: Arc::default(),
+            promotion_timeouts: Arc::default(),
         })
     }
 }
@@ -142,6 +146,10 @@ pub async fn run_manual_action(
 }
 
 impl ActionExecutor {
+    pub(crate) fn promotion_timeouts(&self) -> MutexGuard<'_, PromotionTimeouts> {
+        self.promotion_timeouts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Must see each outcome. An agent that cannot start a resource cannot stop it either, and that
     /// failure would get the node fenced for something that has never run.
     fn is_stop_of_rejected_start(
@@ -214,6 +222,16 @@ pub(crate) async fn run_operation(
     } else {
         tokio::join!(executor.run(&spec, action, &context), metadata)
     };
+    let record = &operation.record;
+    if action == Action::Start && record.provider == "tierce" && record.agent == PRIMARY_AGENT_TYPE
+    {
+        let timeout = Duration::from_millis(operation.timeout);
+        if outcome.is_ok() {
+            action_executor.promotion_timeouts().record_success(&spec.id);
+        } else if outcome.timed_out || outcome.duration >= timeout {
+            action_executor.promotion_timeouts().record_timeout(&spec.id, timeout);
+        }
+    }
     if action_executor.is_stop_of_rejected_start(&spec, action, &outcome) {
         executor.record_store().remove(&spec.id, false);
         return build_operation_result(0, None, String::new(), outcome.duration);
@@ -224,7 +242,8 @@ pub(crate) async fn run_operation(
         && let Some(status) = degraded_status(operation.record.target_rc)
         && executor.is_running_without_script(&spec, &outcome)
     {
-        let reason = "its script is missing, so it is not monitored, and a stop can fence the node";
+        let reason =
+            "its script is missing, so faults can go unseen, and a stop can fence the node";
         return build_operation_result(
             status.ocf_code(),
             None,

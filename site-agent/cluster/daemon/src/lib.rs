@@ -46,6 +46,7 @@ pub mod limits;
 pub mod metrics;
 pub mod observation;
 pub mod overview;
+pub mod promotion_timeout;
 pub mod repairs;
 pub mod request;
 mod request_record;

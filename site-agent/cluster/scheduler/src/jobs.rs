@@ -258,21 +258,30 @@ impl Transition<'_> {
             return timeout;
         }
         let options = self.effective_op_options(rsc, action.task.as_str(), action.interval_ms);
+        let reported_timeout = || {
+            let name = format!(
+                "{TIMEOUT_NODE_ATTRIBUTE_PREFIX}{}-{}",
+                action.task.as_str(),
+                self.rscs[rsc].base_id
+            );
+            let reported =
+                action.node.and_then(|node| self.nodes[node].attributes.get(name.as_str()));
+            reported.and_then(|value| value.parse::<u64>().ok())
+        };
+        // A node extends the limit of a promotion that has timed out, even an explicit one.
+        if action.task == Task::Start
+            && self.rscs[rsc].provider == "tierce"
+            && let Some(timeout) = reported_timeout()
+        {
+            return timeout.max(options.timeout_ms);
+        }
         if options.has_explicit_timeout
             || !matches!(action.task, Task::Start | Task::Stop)
             || !defaults_to_service_timeout(self.rscs[rsc].class, self.declared_containment(rsc))
         {
             return options.timeout_ms;
         }
-        let name = format!(
-            "{TIMEOUT_NODE_ATTRIBUTE_PREFIX}{}-{}",
-            action.task.as_str(),
-            self.rscs[rsc].base_id
-        );
-        let reported = action.node.and_then(|node| self.nodes[node].attributes.get(name.as_str()));
-        reported
-            .and_then(|value| value.parse().ok())
-            .unwrap_or(DEFAULT_SERVICE_TIMEOUT.as_secs() * 1000)
+        reported_timeout().unwrap_or(DEFAULT_SERVICE_TIMEOUT.as_secs() * 1000)
     }
 
     fn declared_containment(&self, rsc: RscIx) -> Option<bool> {

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use tierce_cluster::promotion_timeout::extend_timeout;
 use tierce_enforcement::runner::ResourceActionResult;
 use tokio::time::Instant;
 
 use crate::format::format_duration;
-use crate::limits::LONG_DRIVER_ACTION_TIMEOUT;
 
 #[derive(Default)]
 pub(super) struct PromotionTimer {
@@ -22,8 +22,7 @@ pub(super) struct PromotionTimer {
 impl PromotionTimer {
     /// Returns the time limit of the new attempt.
     pub(super) fn start(&mut self, operation_id: u64, start_timeout: Duration) -> Duration {
-        let limit = start_timeout.saturating_mul(2u32.saturating_pow(self.timeout_count));
-        let limit = limit.min(LONG_DRIVER_ACTION_TIMEOUT).max(start_timeout);
+        let limit = extend_timeout(start_timeout, self.timeout_count);
         self.attempt = Some((operation_id, Instant::now(), limit));
         limit
     }

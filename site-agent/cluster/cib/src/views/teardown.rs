@@ -27,6 +27,7 @@ pub const DEFAULT_SERVICE_TIMEOUT: Duration = Duration::from_secs(100);
 /// The prefix of the node attributes `tierce-timeout-start-<id>` and `tierce-timeout-stop-<id>`.
 /// Their value, in milliseconds, replaces `DEFAULT_SERVICE_TIMEOUT` for a resource whose systemd
 /// unit has a longer timeout.
+/// A node also publishes the extended limit of a promotion that has timed out.
 pub const TIMEOUT_NODE_ATTRIBUTE_PREFIX: &str = "tierce-timeout-";
 
 /// Returns whether a resource's start and stop timeouts default to `DEFAULT_SERVICE_TIMEOUT`.

@@ -101,6 +101,7 @@ impl NodeTask {
         faults.extend(delay.map(|json| (FENCE_DELAY_ATTR.to_owned(), json)));
         faults.extend(self.protection_attributes());
         faults.extend(self.systemd_unit_timeout_attributes());
+        faults.extend(self.action_executor.promotion_timeouts().node_attributes());
         faults.extend(
             self.set_up_crash_announcements()
                 .await

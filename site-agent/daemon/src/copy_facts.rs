@@ -7,7 +7,7 @@ use tierce_api::control::CopyFacts;
 use tierce_ticket::data::{DataOp, Maintenance, ReplicationState};
 use tierce_ticket::entry::{EntryPayload, Op};
 use tierce_ticket::holder::Holder;
-use tierce_ticket::ids::{LogIndex, TicketId};
+use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::Ownership;
 use tierce_ticket::time::ClockReadings;
@@ -19,10 +19,11 @@ pub(crate) async fn read_copy_facts(
     shared: &AgentContext,
     tickets: Vec<String>,
 ) -> BTreeMap<String, CopyFacts> {
+    let site = shared.member_name.clone();
     let read = shared.member.inspect(move |m, now| {
         tickets
             .into_iter()
-            .filter_map(|name| copy_facts_for_ticket(m, now, &name).map(|f| (name, f)))
+            .filter_map(|name| copy_facts_for_ticket(m, now, &site, &name).map(|f| (name, f)))
             .collect()
     });
     read.await.unwrap_or_default()
@@ -52,7 +53,12 @@ fn replay_maintenance(member: &Member, id: TicketId, data: &mut ReplicationState
     }
 }
 
-fn copy_facts_for_ticket(member: &Member, now: ClockReadings, name: &str) -> Option<CopyFacts> {
+fn copy_facts_for_ticket(
+    member: &Member,
+    now: ClockReadings,
+    local_site: &MemberName,
+    name: &str,
+) -> Option<CopyFacts> {
     let registry = member.registry()?;
     let ticket = registry.ticket_by_name(&name.parse().ok()?)?;
     let (mut data, sites) = (
@@ -65,6 +71,10 @@ fn copy_facts_for_ticket(member: &Member, now: ClockReadings, name: &str) -> Opt
     let has_position: Vec<bool> =
         data.copies.values().map(|c| c.report.position.is_some()).collect();
     let is_moving = matches!(ticket.ownership, Ownership::Held { handover: Some(_), .. });
+    // The primary waits for these reports (O5). At the target, each would trigger the next.
+    let target = data.preparing_move_to.as_ref().filter(|to| *to != local_site);
+    let target_revisions: Vec<u64> =
+        data.copies_at_sites(target).iter().map(|copy| data.copy_revision(copy)).collect();
     let mut hasher = DefaultHasher::new();
     (
         ticket.holder(),
@@ -74,7 +84,7 @@ fn copy_facts_for_ticket(member: &Member, now: ClockReadings, name: &str) -> Opt
         data.copies.values().map(|copy| copy.maintenance).collect::<Vec<_>>(),
         data.latest_fork(),
         data.primary_demoted,
-        &data.preparing_move_to,
+        (&data.preparing_move_to, target_revisions),
         &data.disputes,
         member.leader(),
     )

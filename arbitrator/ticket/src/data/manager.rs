@@ -155,6 +155,11 @@ impl CopyManager {
             data.synchronous.contains_key(local_copy).then_some(data.acknowledged_offset);
     }
 
+    /// Makes the next report a ledger entry, even if nothing has changed (O5).
+    pub fn force_report(&mut self) {
+        self.last_op_is_committed_report = false;
+    }
+
     /// Returns `None` if the copy is in the desired state or nothing can be done yet.
     pub fn next_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
         let (observation, data) = (context.observation, context.replication_state);

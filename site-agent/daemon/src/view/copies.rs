@@ -199,6 +199,30 @@ impl AgentSnapshot {
         findings.chain(warnings).chain(self.missing_primary_finding(ticket, data)).collect()
     }
 
+    fn is_start_unfinished(&self, ticket: &Ticket, copy: &CopyName) -> bool {
+        ticket
+            .holder()
+            .filter(|grant| copy.is_at_site(grant.site))
+            .and_then(|grant| self.current_fault(ticket, grant.site))
+            .is_some_and(|fault| matches!(fault.cause, Cause::Starting | Cause::StartFailed))
+    }
+
+    /// Returns true for a standby whose primary is down or starts. Its attempts to follow fail
+    /// then, although it is healthy.
+    fn awaits_primary(&self, ticket: &Ticket, data: &ReplicationState, copy: &CopyName) -> bool {
+        let role = |name: &CopyName| self.current_copy_report(data, name).map(|report| report.role);
+        let Some(fork) = data.latest_fork() else { return false };
+        let is_down = matches!(
+            role(&fork.copy),
+            Some(CopyRole::Stopped | CopyRole::Starting | CopyRole::Standby)
+        );
+        // A promotion pauses the reports, so the last one may still show a primary.
+        role(copy) == Some(CopyRole::Standby)
+            && fork.copy != *copy
+            && ticket.holder().is_some_and(|grant| fork.copy.is_at_site(grant.site))
+            && (is_down || self.is_start_unfinished(ticket, &fork.copy))
+    }
+
     /// Reports a condition that explains the copy's state better than that state does.
     fn store_finding(
         &self,
@@ -208,11 +232,6 @@ impl AgentSnapshot {
     ) -> Option<Finding> {
         let name = &ticket.name;
         let report = self.current_copy_report(data, copy).filter(|_| !data.is_paused(copy))?;
-        let is_starting = ticket
-            .holder()
-            .filter(|grant| copy.is_at_site(grant.site))
-            .and_then(|grant| self.current_fault(ticket, grant.site))
-            .is_some_and(|fault| matches!(fault.cause, Cause::Starting | Cause::StartFailed));
         let (cause, problem, next) = match report.health {
             StoreHealth::Stuck if is_serving_primary(ticket, data, copy) => (
                 Cause::NotRunning,
@@ -226,7 +245,7 @@ impl AgentSnapshot {
             ),
             // A promotion pauses the reports, and the retry of a failed one stops the server.
             StoreHealth::Busy | StoreHealth::Unknown
-                if is_starting
+                if self.is_start_unfinished(ticket, copy)
                     && data.was_promoted_last(copy)
                     && (report.health == StoreHealth::Busy || report.driver_error.is_some()) =>
             {
@@ -429,6 +448,9 @@ impl AgentSnapshot {
             }
             _ if report.driver_error.is_some() && report.streaming => {
                 (Cause::StandbyUnfit, text, repair_remedy(copy_name))
+            }
+            _ if report.driver_error.is_some() && self.awaits_primary(ticket, data, copy_name) => {
+                (Cause::StandbyUnfit, text, remedy!("wait for the primary: {}", Tierce::Status))
             }
             _ if report.driver_error.is_some() => {
                 let next = remedy!(

@@ -519,6 +519,6 @@ impl Driver for Drbd {
         self.records.set_pending(None)?;
         self.drbdadm(&["create-md", "--force"]).await?;
         self.start().await?;
-        Ok(SavedData { path: target, transactions: None })
+        Ok(SavedData::after_seed(target))
     }
 }

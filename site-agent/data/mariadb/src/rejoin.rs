@@ -188,7 +188,7 @@ impl Mariadb {
         let saved = sibling(&self.settings.directory, &format!("saved-{}", timestamp()));
         self.replace_copy(&self.check_seed(peer).await?, &saved).await?;
         self.try_start_and_follow(peer).await;
-        Ok(SavedData { path: saved.exists().then_some(saved), transactions: None })
+        Ok(SavedData::after_seed(saved.exists().then_some(saved)))
     }
 
     /// Writes the transactions after `shared_offset` to `target`, and returns their number.
@@ -266,6 +266,6 @@ impl Mariadb {
         self.replace_copy(&source, &old_copy).await?;
         self.helper.change_file(Remove(old_copy)).await?;
         self.try_start_and_follow(peer).await;
-        Ok(SavedData { path: Some(saved), transactions })
+        Ok(SavedData { path: Some(saved), transactions, ..SavedData::default() })
     }
 }

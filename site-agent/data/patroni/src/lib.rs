@@ -433,6 +433,7 @@ impl Driver for Patroni {
             server.mark_standby().await?;
         }
         if session.query_bool("pg_is_in_recovery()").await? {
+            self.healthy_at.set(None); // a move relies on the next observation (O5)
             let url = self.find_unhealthy_etcd().await;
             self.readiness.borrow_mut().unhealthy_etcd_url = url;
         }

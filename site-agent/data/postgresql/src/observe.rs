@@ -181,13 +181,13 @@ pub struct StatusReader {
 impl StatusReader {
     /// Observations use this session too, so it is only for short statements.
     pub async fn session(&self, server: &LocalServer) -> Result<Session> {
-        reuse_or(&self.session, server.connect()).await
+        reuse_or_connect(&self.session, server.connect()).await
     }
 
     /// The timeline that the server writes or replays.
     pub async fn timeline(&self, server: &LocalServer) -> Result<u32> {
         let connect = server.connect_as(SessionKind::WalSender);
-        reuse_or(&self.wal_sender, connect).await?.timeline().await
+        reuse_or_connect(&self.wal_sender, connect).await?.timeline().await
     }
 
     /// `upstream` is called if the server has a position, and returns the copy that it follows.
@@ -271,7 +271,7 @@ impl StatusReader {
     }
 }
 
-pub(crate) async fn reuse_or(
+pub(crate) async fn reuse_or_connect(
     kept: &RefCell<Option<Session>>,
     connect: impl Future<Output = Result<Session>>,
 ) -> Result<Session> {

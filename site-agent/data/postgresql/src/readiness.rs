@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::check::{
     NEEDS_ALTER_SYSTEM, find_latent_problems, find_mode_problem, find_unlogged_table_problem,
 };
-use crate::observe::{ServerStatus, reuse_or};
+use crate::observe::{ServerStatus, reuse_or_connect};
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
 use crate::session::{LoginRejected, Session};
@@ -84,7 +84,7 @@ impl Postgresql {
             tokio::task::spawn_local(async move {
                 let started_at = Instant::now();
                 let query = async {
-                    let session = reuse_or(&scan.session, server.connect()).await?;
+                    let session = reuse_or_connect(&scan.session, server.connect()).await?;
                     find_unlogged_table_problem(&session).await
                 };
                 scan.record(timeout(SCAN_TIMEOUT, query).await.unwrap_or_else(|e| Err(e.into())));

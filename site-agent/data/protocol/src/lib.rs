@@ -184,6 +184,18 @@ pub struct SavedData {
     #[serde(rename = "saved")]
     pub path: Option<PathBuf>,
     pub transactions: Option<u64>,
+    /// The driver has saved and replaced the whole copy, even if the request was for a rewind.
+    #[serde(rename = "seeded")]
+    pub is_seeded: bool,
+    /// Describes a failure that did not stop the action.
+    pub warning: Option<String>,
+}
+
+impl SavedData {
+    /// `path` holds the old copy, if there was one.
+    pub fn after_seed(path: Option<PathBuf>) -> Self {
+        Self { path, is_seeded: true, ..Self::default() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

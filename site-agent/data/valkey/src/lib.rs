@@ -420,7 +420,7 @@ impl Driver for Valkey {
     }
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
-        Ok(SavedData { path: self.replace_copy(source).await?, transactions: None })
+        Ok(SavedData::after_seed(self.replace_copy(source).await?))
     }
 
     async fn snapshot(&self, target: &Path) -> Result<Vec<PathBuf>> {

@@ -77,16 +77,20 @@ impl ReplicationScenario {
         self.run_script_action(site, &["run", statement]).unwrap()
     }
 
-    /// Passes `--yes`. Returns whether the command succeeded, and its stdout followed by its
-    /// stderr.
-    fn run_tierce(&self, site: usize, command_line: &str) -> (bool, String) {
+    /// Passes `--yes`.
+    fn tierce_command(&self, site: usize, command_line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
         command
             .arg("--socket")
             .arg(self.cluster.control_socket(site))
             .arg("--yes")
             .args(command_line.split(' '));
-        let out = command.output().unwrap();
+        command
+    }
+
+    /// Returns whether the command succeeded, and its stdout followed by its stderr.
+    fn run_tierce(&self, site: usize, command_line: &str) -> (bool, String) {
+        let out = self.tierce_command(site, command_line).output().unwrap();
         (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
     }
 

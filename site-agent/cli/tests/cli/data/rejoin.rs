@@ -51,6 +51,7 @@ fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     }
     let log = "install -d -o postgres $DATA/log; install -m 644 $DATA/PG_VERSION $DATA/log/crash";
     scenario.run_shell(PARIS, log).unwrap();
+    scenario.run_shell(PARIS, "install -m 600 /dev/null $DATA/log/unreadable").unwrap();
     // The switches must not have taken rome out of the synchronous set.
     scenario.cut_replication(5432).unwrap();
     scenario.run_database_statement(PARIS, "set synchronous_commit = local; create table own ()");
@@ -62,7 +63,8 @@ fn seed_keeps_volumes_and_rewind_fetches_only_new_log() {
     scenario.heal_replication().unwrap();
     scenario.cluster.net().end_isolation(PARIS);
     scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
-    assert!(scenario.run_tierce_checked(ROME, "tickets history db").contains("rewound"));
+    let history = scenario.run_tierce_checked(ROME, "tickets history db");
+    assert!(history.contains("rewound") && history.contains("not all server logs"), "{history}");
     scenario.run_shell(PARIS, "ls $DATA.saved-*/server-logs/log/crash").unwrap();
     let bytes = scenario.run_shell(ROME, "nft list table ip n | sed -n 's/.*bytes //p'").unwrap();
     assert!(bytes.trim().parse::<u64>().unwrap() < 4 * SEGMENT_BYTES, "{bytes}");

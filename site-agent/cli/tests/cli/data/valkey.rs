@@ -175,6 +175,30 @@ fn revoke_waits_for_a_stuck_primary_that_has_the_only_copy() {
 }
 
 #[test]
+#[ignore = "half a minute"]
+fn rewind_that_is_queued_behind_a_failed_one_reaches_the_driver() {
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.cluster.net().isolate(PARIS);
+    scenario.wait_for_acked_writes(ROME);
+    scenario.cluster.net().end_isolation(PARIS);
+    scenario.wait_for_copy_states(PARIS, [Diverged, Primary]);
+
+    // One request waits in the queue while the other times out, so no poll runs between them.
+    scenario.cut_replication(6379).unwrap();
+    let requests = [PARIS; 2].map(|site| {
+        let mut command = scenario.tierce_command(site, "tickets rewind db");
+        std::thread::spawn(move || command.output().unwrap())
+    });
+    for request in requests {
+        let error = String::from_utf8(request.join().unwrap().stderr).unwrap();
+        assert!(error.contains(":6379"), "{error}");
+    }
+}
+
+#[test]
 fn status_advice_restores_primary_after_total_power_loss() {
     let Some(mut scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"")
     else {

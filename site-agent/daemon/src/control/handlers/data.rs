@@ -257,7 +257,8 @@ impl RequestContext<'_> {
             }
             wait_for_next_poll().await;
         }
-        Ok(())
+        // The preparation has brought newer reports.
+        self.reject_blocked_handover(name, Some(to), wait_ms).await
     }
 
     /// A move can end while the old primary still starts, and a move back would be refused then.

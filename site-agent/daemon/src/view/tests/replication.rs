@@ -33,3 +33,27 @@ fn move_waits_for_a_disconnected_standby_and_plan_shows_its_failure() {
         assert_eq!((waits, refusal.is_some()), expected, "{:?}", ticket.data);
     }
 }
+
+#[test]
+fn standby_needs_no_repair_while_its_primary_loads() {
+    let mut fixture = ViewFixture::new();
+    fixture.grant_web_ticket(fixture.paris_session);
+    let [paris, rome] = ["paris", "rome"].map(|site| CopyName::from(&member_name(site)));
+    let mut ticket = fixture.snapshot.member_state.ticket("web").unwrap().clone();
+    for (role, advice) in
+        [(CopyRole::Starting, "wait for the primary"), (CopyRole::Primary, "repair it")]
+    {
+        let mut data = ReplicationState::default();
+        let from = Position { timeline: 1, offset: 0 };
+        data.forks.push(TimelineFork { copy: paris.clone(), from, timeline: 2 });
+        data.copies.entry(paris.clone()).or_default().report.role = role;
+        let report = &mut data.copies.entry(rome.clone()).or_default().report;
+        report.role = CopyRole::Standby;
+        report.position = Some(Position { timeline: 2, offset: 0 });
+        report.driver_error = Some("follow failed".to_owned());
+        ticket.data = Some(data.into());
+        let findings = fixture.snapshot.copy_findings(&ticket);
+        let finding = findings.iter().find(|f| f.text.contains("follow failed")).unwrap();
+        assert!(finding.remedy.to_string().starts_with(advice), "{finding:?}");
+    }
+}

@@ -131,7 +131,8 @@ pub async fn rewind(
     site_files::save(&own_entries, &saved)?;
     let log_directory: PathBuf = parse_column(&row, 3)?;
     // The primary needs its standby more than the operator needs these files.
-    let _ = server_logs::save(server.directory.clone(), log_directory, saved.clone()).await;
+    let result = server_logs::save(server.directory.clone(), log_directory, saved.clone()).await;
+    let warning = result.err().map(|error| format!("not all server logs are saved: {error:#}"));
     sync_file_system(&saved)?;
     let transactions = count_commits(server, &saved, timeline, shared_offset..end).await;
     let (source_timeline, flushed) = flush_source(server, remote).await?;
@@ -183,7 +184,7 @@ pub async fn rewind(
     copy_config_files(&saved, &server.directory).await?;
     site_files::restore(&saved, &server.directory)?;
     finish_as_standby(server).await?;
-    Ok(SavedData { path: Some(saved), transactions })
+    Ok(SavedData { path: Some(saved), transactions, is_seeded: false, warning })
 }
 
 /// `pg_rewind` fails halfway at a read-only file, such as a key. Root may own it, so a private copy

@@ -103,7 +103,7 @@ pub async fn seed(
         site_files::restore(&folder, &server.directory)?;
     }
     finish_as_standby(server).await?;
-    Ok(SavedData { path, transactions: None })
+    Ok(SavedData::after_seed(path))
 }
 
 /// Returns the new copy with its data directory first. All refusals come before the transfer.

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use tierce_driver_api::Result;
 use tierce_driver_api::tools::blocking;
+use tierce_driver_api::{Context as _, Result};
 
 use super::{file_name, list_entries, sync_file_system};
 use crate::server::available_bytes;
@@ -18,8 +18,8 @@ pub(super) async fn save(directory: PathBuf, log_directory: PathBuf, saved: Path
     // The copy and its flush would otherwise hold up the worker's observations and demotions.
     blocking(move || {
         let budget = MAX_SAVED_BYTES.min(available_bytes(&saved)? / 10);
-        copy_newest(&directory, &log_directory, &saved.join(SAVED_FOLDER), budget)?;
-        sync_file_system(&saved)
+        let result = copy_newest(&directory, &log_directory, &saved.join(SAVED_FOLDER), budget);
+        result.and(sync_file_system(&saved))
     })
     .await
 }
@@ -39,17 +39,25 @@ fn copy_newest(directory: &Path, log_directory: &Path, to: &Path, mut budget: u6
     files
         .sort_by_cached_key(|file| (file.metadata().and_then(|m| m.modified()).ok(), file.clone()));
     files.dedup();
+    let mut result = Ok(());
     while budget > 0
         && let Some(path) = files.pop()
     {
-        let Ok(mut file) = File::open(&path) else { continue };
+        let mut file = match File::open(&path) {
+            Ok(file) => file,
+            Err(error) => {
+                // The other files are still worth saving.
+                result = Err(error).context(path.display().to_string());
+                continue;
+            }
+        };
         let start = file.metadata()?.len().saturating_sub(budget);
         file.seek(SeekFrom::Start(start))?;
         let copy = to.join(path.strip_prefix(&directory)?);
         fs::create_dir_all(copy.parent().unwrap_or(to))?;
         budget -= std::io::copy(&mut file.take(budget), &mut File::create(copy)?)?;
     }
-    Ok(())
+    result
 }
 
 #[cfg(test)]

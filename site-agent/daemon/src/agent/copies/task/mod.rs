@@ -74,6 +74,7 @@ pub(super) async fn run(
         stopping_since: None,
         commit_stall_timer: CommitStallTimer::default(),
         move_preparation: JoinSet::new(),
+        is_refreshed_for_move: false,
         settings: SettingsReconciler::default(),
     };
     while let Some(driver) = task.load_driver() {
@@ -124,6 +125,7 @@ struct CopyTask {
     commit_stall_timer: CommitStallTimer,
     /// Has at most one task.
     move_preparation: JoinSet<()>,
+    is_refreshed_for_move: bool,
     settings: SettingsReconciler,
 }
 
@@ -256,7 +258,7 @@ impl CopyTask {
             self.drop_lost_standby_during_stop(driver).await;
         }
         (!is_stopping || is_disk && snapshot.facts.is_moving).then_some(())?;
-        self.prepare_move_if_requested(driver, &snapshot);
+        self.refresh_if_move_requested(driver, &snapshot).await;
         self.manager.before_observation(&self.local_copy, &snapshot.facts.data);
         self.report_final_position(driver, &snapshot).await;
         let (mut observation, mut failed) = self.observe_store(driver).await;
@@ -321,6 +323,7 @@ impl CopyTask {
                 }
             }
         }
+        self.prepare_move_if_requested(driver, &snapshot);
         None
     }
 

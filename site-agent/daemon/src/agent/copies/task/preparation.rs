@@ -1,6 +1,6 @@
 //! Keeps the slow parts of a planned move out of the time in which clients cannot write (O5).
 
-use tierce_ticket::data::{CopyStep, DataOp};
+use tierce_ticket::data::{CopyRole, CopyStep, DataOp, ReplicationState};
 use tierce_ticket::ids::MemberName;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -8,6 +8,7 @@ use super::{CopySnapshot, CopyTask};
 use crate::data::driver::DataDriver;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MOVE_PREPARATION_TIMEOUT,
+    SUCCESSOR_REPORT_TIMEOUT,
 };
 use crate::runner::RunPhase;
 
@@ -36,26 +37,56 @@ impl CopyTask {
         self.execute_step(driver, &report).await.ok()
     }
 
-    /// The preparation runs beside the polls, because the primary must still drop a lost standby.
+    /// Has the next observation reach the ledger, so that a move does not rest on one from before
+    /// its request.
+    pub(super) async fn refresh_if_move_requested(
+        &mut self,
+        driver: &DataDriver,
+        snapshot: &CopySnapshot,
+    ) {
+        let Some(to) = requested_move_target(snapshot) else {
+            self.is_refreshed_for_move = false;
+            return self.move_preparation.abort_all();
+        };
+        self.move_preparation.try_join_next();
+        let (data, copy) = (&snapshot.facts.data, &self.local_copy);
+        let is_successor = copy.is_at_site(to)
+            && data.copies.get(copy).is_some_and(|record| record.report.role == CopyRole::Standby);
+        if is_successor && !self.is_refreshed_for_move {
+            let repair = self.settings.repair_now(driver, data.is_paused(copy));
+            let _ = timeout(COPY_POLL_INTERVAL, repair).await;
+        }
+        // A successor reports at each poll, because the primary may begin to count late.
+        if is_successor || data.was_promoted_last(copy) && self.move_preparation.is_empty() {
+            self.manager.force_report();
+        }
+        self.is_refreshed_for_move = true;
+    }
+
+    /// Call this after a poll's report, with the snapshot from before its observation. The
+    /// preparation runs beside the polls, because the primary must still drop a lost standby.
     pub(super) fn prepare_move_if_requested(
         &mut self,
         driver: &DataDriver,
         snapshot: &CopySnapshot,
     ) {
         let data = &snapshot.facts.data;
-        let is_serving = data.was_promoted_last(&self.local_copy)
-            && !data.primary_demoted
-            && !snapshot.facts.is_moving;
-        let Some(to) = data.preparing_move_to.clone().filter(|_| is_serving) else {
-            return self.move_preparation.abort_all();
-        };
-        self.move_preparation.try_join_next();
-        if !self.move_preparation.is_empty() {
-            return;
-        }
+        let is_due = data.was_promoted_last(&self.local_copy) && self.move_preparation.is_empty();
+        let Some(to) = requested_move_target(snapshot).filter(|_| is_due).cloned() else { return };
+        let before = data.clone();
         let (driver, host) = (driver.clone(), self.host.clone());
         let (ticket, copy) = (self.ticket.clone(), self.local_copy.clone());
         self.move_preparation.spawn(async move {
+            let reports = async {
+                while host
+                    .read_copy_snapshot(&ticket)
+                    .await
+                    .is_some_and(|latest| !has_fresh_reports(&before, &latest.facts.data, &to))
+                {
+                    sleep(COPY_FAST_POLL_INTERVAL / 4).await;
+                }
+            };
+            let _ = timeout(SUCCESSOR_REPORT_TIMEOUT, reports).await;
             let preparation = async {
                 // The checkpoint comes last, since clients dirty the buffers again.
                 wait_for_catch_up(&driver, &to).await;
@@ -70,6 +101,23 @@ impl CopyTask {
             let _ = host.commit_data_op(&ticket, DataOp::MovePrepared { copy }).await;
         });
     }
+}
+
+/// Returns `None` unless a primary can prepare the move, since nothing else ends the request.
+fn requested_move_target(snapshot: &CopySnapshot) -> Option<&MemberName> {
+    let (facts, data) = (&snapshot.facts, &snapshot.facts.data);
+    let is_serving = facts.live_copies.contains(&data.latest_fork()?.copy)
+        && !data.primary_demoted
+        && !facts.is_moving;
+    data.preparing_move_to.as_ref().filter(|_| is_serving)
+}
+
+/// Each standby at `site` must report twice, because its first report may have been under way.
+fn has_fresh_reports(before: &ReplicationState, now: &ReplicationState, site: &MemberName) -> bool {
+    now.copies
+        .iter()
+        .filter(|(name, copy)| name.is_at_site(site) && copy.report.role == CopyRole::Standby)
+        .all(|(name, copy)| copy.revision.wrapping_sub(before.copy_revision(name)) >= 2)
 }
 
 /// Waits until a standby at `site` lags by less than one poll interval. Gives up if it makes no

@@ -109,14 +109,11 @@ impl CopyTask {
                 self.record_driver_error(error);
                 self.back_off_rejoin(error);
             })?;
-        let SavedData { path: saved, transactions } =
+        let mut saved =
             if let Response::Saved(saved) = output { saved } else { SavedData::default() };
-        let method = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
-        let count = transactions.filter(|_| !discarded.contains("transaction"));
-        let count = count.map(|n| format!(" with {n} transactions")).unwrap_or_default();
-        let saved =
-            saved.map(|path| format!("; {discarded}{count} is saved in {}", path.display()));
-        let summary = format!("{method}{}", saved.unwrap_or_default());
+        saved.is_seeded |= matches!(step, CopyStep::Seed(_));
+        saved.warning = saved.warning.map(|text| self.redact_for_ledger(&text));
+        let summary = format_summary(saved, &discarded);
         self.host.raise_alarm(format!("the copy of {} was {summary}", self.ticket));
         (self.manager.rejoin_note, self.rejoin_failure) =
             (Some(format_truncated_note("", &summary, "")), None);
@@ -134,5 +131,28 @@ impl CopyTask {
             retry_delay: delay.min(MAX_COPY_REJOIN_RETRY_DELAY),
             reason: self.redact_for_ledger(error),
         });
+    }
+}
+
+fn format_summary(saved: SavedData, discarded: &str) -> String {
+    let SavedData { path, transactions, is_seeded, warning } = saved;
+    let count = transactions.filter(|_| !discarded.contains("transaction"));
+    let count = count.map(|n| format!(" with {n} transactions")).unwrap_or_default();
+    let mut parts = vec![String::from(if is_seeded { "seeded" } else { "rewound" })];
+    parts.extend(path.map(|path| format!("{discarded}{count} is saved in {}", path.display())));
+    parts.extend(warning);
+    parts.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_has_the_drivers_method_and_warning() {
+        let seed = SavedData::after_seed(Some("/old".into()));
+        assert_eq!(format_summary(seed, "its copy"), "seeded; its copy is saved in /old");
+        let rewind = SavedData { warning: Some("no logs".to_owned()), ..SavedData::default() };
+        assert_eq!(format_summary(rewind, "its copy"), "rewound; no logs");
     }
 }

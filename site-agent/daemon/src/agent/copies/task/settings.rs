@@ -30,8 +30,7 @@ impl SettingsReconciler {
             return None;
         }
         if let Some(Ok(result)) = self.pending.try_join_next() {
-            let had_failed = std::mem::replace(&mut self.has_failed_once, result.is_err());
-            self.fault = result.err().filter(|_| had_failed).map(|error| error.to_string());
+            self.record_result(result);
         }
         let is_due = self.last_started_at.is_none_or(|at| at.elapsed() >= STORE_RECONCILE_INTERVAL);
         if is_due && self.pending.is_empty() {
@@ -41,5 +40,25 @@ impl SettingsReconciler {
                 .spawn(async move { driver.reconcile(is_paused, STORE_RECONCILE_TIMEOUT).await });
         }
         self.fault.clone()
+    }
+
+    /// Waits for a new repair of a running server, which also renews the driver's slow checks. The
+    /// repair goes on if the caller stops waiting.
+    pub(super) async fn repair_now(&mut self, driver: &DataDriver, is_paused: bool) {
+        self.last_started_at = None;
+        self.wait_for_pending().await;
+        self.poll(driver, true, is_paused);
+        self.wait_for_pending().await;
+    }
+
+    async fn wait_for_pending(&mut self) {
+        if let Some(Ok(result)) = self.pending.join_next().await {
+            self.record_result(result);
+        }
+    }
+
+    fn record_result(&mut self, result: Result<(), DriverError>) {
+        let had_failed = std::mem::replace(&mut self.has_failed_once, result.is_err());
+        self.fault = result.err().filter(|_| had_failed).map(|error| error.to_string());
     }
 }

@@ -56,22 +56,28 @@ impl RemoteServer<'_> {
         const DUMP_OPTIONS: &str = "--all-databases --single-transaction --gtid --master-data \
             --routines --events --dump-history --hex-blob --max-allowed-packet=1G \
             --default-character-set=utf8mb4";
+        const LOAD_SETTINGS: &str = "sql_log_bin = 0, enforce_storage_engine = null";
         let (reader, writer) = std::io::pipe()?;
         let mut dump = self.tool("mariadb-dump")?;
         dump.args(DUMP_OPTIONS.split(' ')).stdout(writer);
         let mut load = Command::new("mariadb");
         load.args(["--no-defaults", "--binary-mode", "--batch", "--max-allowed-packet=1G"])
             .args(["--skip-print-query-on-error", "--user", &target.user])
-            .arg(format!("--init-command={SESSION_SETTINGS}, sql_log_bin = 0"))
+            .arg(format!("--init-command={SESSION_SETTINGS}, {LOAD_SETTINGS}"))
             .arg(path_option("socket", &target.socket))
             .stdin(reader)
             .stdout(Stdio::null());
-        let pipeline = async { tokio::join!(run_piped(dump), run_piped(load)) };
-        tokio::select! {
-            outcomes = pipeline => match outcomes {
+        let pipeline = async {
+            // The dump inherits the limit when it connects, which is between the two checks.
+            self.check_select_limit().await?;
+            match tokio::join!(run_piped(dump), run_piped(load)) {
                 (Err(dump), Err(load)) => bail!("{load}; {dump}"),
-                (dump, load) => dump.and(load).map(drop),
-            },
+                (dump, load) => dump.and(load)?,
+            };
+            self.check_select_limit().await
+        };
+        tokio::select! {
+            outcome = Box::pin(pipeline) => outcome,
             () = self.wait_for_lost_dump() => bail!("the primary sends no more data"),
         }
     }
@@ -108,6 +114,7 @@ impl Mariadb {
         );
         let problem = source.query(DUMP_PROBLEMS).await?;
         ensure!(problem.is_empty(), "the primary cannot be copied: {}", problem.trim());
+        source.check_select_limit().await?;
         source.check_text().await?;
         Ok(source)
     }

@@ -13,10 +13,12 @@ use tierce_driver_api::{Error, Result};
 
 use crate::status::{Columns, CopyRowCache, ServerStatus, drops_copy_table};
 
-/// Overrides the server's defaults, which are meant for applications.
+/// Overrides the server's defaults, which are meant for applications. The replication account
+/// runs it too, so it must need no privilege.
 pub(crate) const SESSION_SETTINGS: &str = "set max_statement_time = 0, tx_read_only = 0, \
     autocommit = 1, sql_mode = '', wait_timeout = 31536000, sql_safe_updates = 0, \
-    sql_select_limit = 18446744073709551615";
+    sql_select_limit = 18446744073709551615, sql_big_selects = 1, group_concat_max_len = 1048576, \
+    default_regex_flags = '', explicit_defaults_for_timestamp = 1, sql_quote_show_create = 1";
 
 pub(crate) const OTHER_SESSIONS: &str =
     "information_schema.processlist where id <> connection_id()";
@@ -41,6 +43,8 @@ pub(crate) const DUMP_PROBLEMS: &str = "select
         from information_schema.views where table_schema not in ('mysql', 'sys')
         and (table_schema, table_name) not in
             (select table_schema, table_name from information_schema.columns)
+    union select 'a dump would omit rows; set the global sql_select_limit to DEFAULT'
+        from dual where @@global.sql_select_limit <> ~0
     limit 1";
 
 const ER_CON_COUNT_ERROR: u16 = 1040;

@@ -12,9 +12,6 @@ use tokio::time::Instant;
 use crate::session::Session;
 use crate::tools::RemoteServer;
 
-const SCAN_SETTINGS: &str = "set names utf8mb4, sql_mode = '', max_statement_time = 0, \
-    group_concat_max_len = 1048576, sql_select_limit = 18446744073709551615";
-
 const TEXT_COLUMNS: &str = "with text_columns as (select
     concat('`', replace(table_schema, '`', '``'), '`.`', replace(table_name, '`', '``'), '`') tab,
     concat('`', replace(column_name, '`', '``'), '`') col,
@@ -77,10 +74,10 @@ fn ensure_no_problem(problem: &str) -> Result<()> {
 impl RemoteServer<'_> {
     pub(crate) async fn check_text(&self) -> Result<()> {
         for list in SCAN_LISTS {
-            let query = format!("{SCAN_SETTINGS}; {TEXT_COLUMNS} {list}");
+            let query = format!("{TEXT_COLUMNS} {list}");
             let scans = self.query_while_alive(&query).await?;
             for scan in scans.lines() {
-                let query = format!("{SCAN_SETTINGS}; {}", scan_statement(scan)?);
+                let query = scan_statement(scan)?;
                 ensure_no_problem(&self.query_while_alive(&query).await?)?;
             }
         }
@@ -94,7 +91,6 @@ impl Session {
         let deadline = Instant::now() + limit;
         // To the server, zero means no limit.
         let remaining = || deadline.duration_since(Instant::now()).max(Duration::from_millis(1));
-        self.run(&[SCAN_SETTINGS]).await?;
         for list in SCAN_LISTS {
             let query = format!("{TEXT_COLUMNS} {list}");
             let scans = self.query_for(remaining(), &query).await?.unwrap_or_default();

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use tierce_driver_api::tools::first_error;
 use tierce_driver_api::{Context as _, Result, bail, ensure};
 
+use crate::session::SESSION_SETTINGS;
 use crate::settings::split_address;
 
 /// Another copy's server. MariaDB's own tools reach it, and honour all options in the credentials.
@@ -29,6 +30,21 @@ impl<'a> RemoteServer<'a> {
     }
 
     pub(crate) async fn query(&self, query: &str) -> Result<String> {
+        self.query_with_defaults(&format!("{SESSION_SETTINGS}, names utf8mb4; {query}")).await
+    }
+
+    /// `mariadb-dump` has no `--init-command`, and under a limit it omits rows and whole tables
+    /// without an error. A session of the same account also shows the effect of `init_connect`.
+    pub(crate) async fn check_select_limit(&self) -> Result<()> {
+        let answer = self.query_with_defaults("select @@sql_select_limit = ~0 limit 1").await?;
+        ensure!(
+            answer.trim() == "1",
+            "a dump would omit rows; remove the primary's sql_select_limit, also from init_connect"
+        );
+        Ok(())
+    }
+
+    async fn query_with_defaults(&self, query: &str) -> Result<String> {
         let mut client = self.tool("mariadb")?;
         client.args(["--connect-timeout=3", "--skip-print-query-on-error", "-BNe", query]);
         run_piped(client).await

@@ -57,8 +57,8 @@ impl Announcer {
         }))
     }
 
-    /// Works like [`Self::spawn`], but uses the BGP sessions of `running` where their settings
-    /// match, because a router accepts one session per host.
+    /// Works like [`Self::spawn`], but uses the BGP sessions of `running` between the same
+    /// addresses, because a router accepts one session per host.
     ///
     /// # Errors
     ///

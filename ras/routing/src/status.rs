@@ -159,6 +159,11 @@ impl RouteStatus {
                 subject: DiagnosticSubject::Bfd,
                 text: format!("router {peer}: {anomaly}"),
             }));
+            if speaker.has_pending_settings {
+                let text = "the session keeps its old settings until the router ends it, or until \
+                            this site serves none of its routes";
+                status.diagnostics.push(Diagnostic::for_peer(&peer, PreflightGrade::Weak, text));
+            }
             let problems = speaker.anomalies.iter().filter(|finding| finding.is_problem());
             status
                 .diagnostics

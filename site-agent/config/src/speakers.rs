@@ -205,7 +205,7 @@ impl BgpConfig {
         Ok(config)
     }
 
-    fn speaker_config(&self, peer: &BgpPeerConfig) -> SpeakerConfig {
+    pub(crate) fn speaker_config(&self, peer: &BgpPeerConfig) -> SpeakerConfig {
         let (local, remote) = (Asn(self.local_as), Asn(peer.remote_as));
         let mut config = SpeakerConfig::new(peer.address.socket, remote, local, self.router_id);
         config.hold_time = self.hold_time.map_or(DEFAULT_BGP_HOLD_TIME, Duration::from);
@@ -353,6 +353,34 @@ mod tests {
         let peers = peers.iter().map(|peer| format!("{{ address = '{peer}', as = 65000 }}"));
         let peers = peers.collect::<Vec<_>>().join(", ");
         format!("[ticket.bgp]\nlocal-as = 65001\nrouter-id = '10.1.0.1'\npeer = [{peers}]\n{keys}")
+    }
+
+    #[test]
+    fn tickets_must_agree_on_a_shared_bgp_session() {
+        let parse = |keys: &str, peer: &str| {
+            let first = bgp_table("prefix = '192.0.2.10/32'", &["10.1.0.254"]);
+            let second = bgp_table(&format!("prefix = '192.0.2.11/32'\n{keys}"), &[peer]);
+            parse_route(&format!("{first}\n[[ticket]]\nname = 'second'\n{second}"))
+        };
+        parse("hold-time = '9s'\nprepend = 1", "10.1.0.254").unwrap();
+        parse("hold-time = '3s'", "10.1.0.253").unwrap();
+        let error = parse("hold-time = '3s'", "10.1.0.254").unwrap_err();
+        assert!(error.contains("share the BGP session"), "{error}");
+    }
+
+    #[test]
+    fn tickets_must_agree_on_a_shared_ospf_interface() {
+        let parse = |keys: &str| {
+            let table = "[ticket.ospf]\nrouter-id = '10.1.0.1'";
+            parse_route(&format!(
+                "{table}\nprefix = '192.0.2.10/32'\ninterface = 'eth1'\n\
+                 [[ticket]]\nname = 'second'\n{table}\nprefix = '192.0.2.11/32'\n{keys}"
+            ))
+        };
+        parse("interface = 'eth1'").unwrap();
+        parse("interface = 'eth2'\ntag = 1").unwrap();
+        let error = parse("interface = 'eth1'\ntag = 1").unwrap_err();
+        assert!(error.contains("share OSPF on eth1"), "{error}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tierce_api::units::Span;
-use tierce_bgp::BgpError;
+use tierce_bgp::{BgpError, SpeakerConfig};
 use tierce_dns::{DnsError, format_client_delay};
 use tierce_executor::unit_names::normalize_unit_name;
 use tierce_remedy::{Tierce, Verb, remedy};
@@ -17,7 +17,7 @@ use tierce_ticket::timing::Profile;
 use crate::check::{ConfigChecker, DiagnosticLevel};
 use crate::error_context::closest_match;
 use crate::speakers::{RouteConfigError, USE_ROUTING_DAEMON_HINT};
-use crate::types::{BgpConfig, Config, DnsConfig, RouteConfig, TicketConfig};
+use crate::types::{BgpConfig, BgpPeerConfig, Config, DnsConfig, RouteConfig, TicketConfig};
 use crate::value_syntax::resource_agent_syntax_error;
 use crate::values::{GateMode, Manager};
 
@@ -35,6 +35,8 @@ impl ConfigChecker {
         self.check_addresses_are_unique(config);
         self.check_dns_names_are_unique(config);
         self.check_prefix_owners(config);
+        self.check_shared_bgp_sessions(config);
+        self.check_shared_ospf_interfaces(config);
         if config.tickets.len() > limits::MAX_TICKETS {
             let max = limits::MAX_TICKETS;
             self.report_error("[[ticket]]", "too many tickets", format!("the limit is {max}"));
@@ -433,6 +435,53 @@ impl ConfigChecker {
                     let message = format!("{owner} and {name} both announce {prefix}");
                     self.report_error("[[ticket]]", message, "give each ticket its own prefix");
                 }
+            }
+        }
+    }
+
+    /// A router accepts one session per address. Without `source`, the kernel may choose any.
+    fn check_shared_bgp_sessions(&mut self, config: &Config) {
+        let mut sessions: Vec<(&str, &BgpPeerConfig, SpeakerConfig)> = Vec::new();
+        for ticket in &config.tickets {
+            let Some(bgp) = &ticket.bgp else { continue };
+            for peer in &bgp.peers {
+                let (name, speaker) = (ticket.name.as_str(), bgp.speaker_config(peer));
+                let shared = sessions.iter().find(|(_, other, _)| {
+                    other.address == peer.address
+                        && other.source.zip(peer.source).is_none_or(|(a, b)| a == b)
+                });
+                let Some((owner, other, session)) = shared else {
+                    sessions.push((name, peer, speaker));
+                    continue;
+                };
+                let agrees = session.has_same_session(&speaker) && other.key_file == peer.key_file;
+                if !agrees && *owner != name {
+                    let message = format!(
+                        "{owner} and {name} share the BGP session with {}, but its settings differ",
+                        peer.address
+                    );
+                    let hint = "give both the same local-as, router-id, hold-time and peer table \
+                                (next-hop may differ), or give each its own source";
+                    self.report_error("[[ticket]]", message, hint);
+                }
+            }
+        }
+    }
+
+    /// Different tables would start two speakers, which compete for one adjacency.
+    fn check_shared_ospf_interfaces(&mut self, config: &Config) {
+        let mut owners = std::collections::BTreeMap::new();
+        for ticket in &config.tickets {
+            let Some(ospf) = ticket.ospf.as_deref() else { continue };
+            let (name, interface) = (&ticket.name, &ospf.interface);
+            let key = RouteConfig::Ospf(ospf.clone()).speaker_sharing_key();
+            let (owner, owner_key) = owners.entry(interface).or_insert_with(|| (name, key.clone()));
+            if *owner_key != key {
+                let message = format!(
+                    "{owner} and {name} share OSPF on {interface}, but its settings differ"
+                );
+                let hint = "give both the same [ticket.ospf]; only prefix may differ";
+                self.report_error("[[ticket]]", message, hint);
             }
         }
     }

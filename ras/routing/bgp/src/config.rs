@@ -103,10 +103,18 @@ impl SpeakerConfig {
         }
     }
 
-    /// Returns true if the settings differ at most in the attributes of their routes.
-    pub(crate) fn has_same_session(&self, other: &Self) -> bool {
+    /// Returns true if the router may take both for one neighbour, and so accept only one session.
+    pub(crate) fn has_same_endpoints(&self, other: &Self) -> bool {
+        let source = |c: &Self| c.local_addr.or_else(|| routed_source_address(c.peer));
+        self.peer_address() == other.peer_address()
+            && source(self).zip(source(other)).is_none_or(|(own, other)| own == other)
+    }
+
+    /// Returns true if the settings differ at most in the attributes of their routes, and in the
+    /// value of their key. Neither needs a new session.
+    pub fn has_same_session(&self, other: &Self) -> bool {
         let session = |c: &Self| {
-            let security = (c.tcp_auth.clone(), c.ttl_security_max_routers);
+            let security = (c.tcp_auth.is_some(), c.ttl_security_max_routers);
             let open = (c.local_as, c.peer_as, c.router_id, c.hold_time, c.graceful_restart_policy);
             (c.peer_address(), c.local_addr, open, security, c.bfd)
         };

@@ -3,10 +3,14 @@
 //! If this process dies for any reason, the kernel closes the connection and the router drops the
 //! route at once. BFD, if configured, runs in the same process. It lets the router detect the
 //! failures that leave the connection open, such as a frozen process or a dead host.
+//!
+//! A router accepts one session per address, so handles with different settings share one speaker.
+//! The newest handle's settings apply, but wait while the session carries a holder's route.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Instant;
 
 use ipnet::IpNet;
@@ -21,7 +25,7 @@ use crate::connection::{BgpConnection, ConnectionEvent};
 use crate::error::BgpError;
 use crate::limits::{BFD_DOWN_GRACE, COMMAND_QUEUE_CAPACITY, MAX_RECORDED_ANOMALIES};
 use crate::med::{BgpTerm, Med};
-use crate::offer::RouteOffer;
+use crate::offer::{RouteOffer, RouteRole};
 use crate::session::{DownReason, NegotiatedParams};
 use crate::speaker::{Speaker, SpeakerEffect, SpeakerInput, SpeakerState};
 use crate::tcp_security;
@@ -44,6 +48,8 @@ pub struct SpeakerStatus {
     pub anomalies: Vec<Anomaly>,
     /// `None` if BFD is not configured or has not started.
     pub bfd: Option<tierce_bfd::SessionStatus>,
+    /// New settings wait until the session ends, or carries no holder's route.
+    pub has_pending_settings: bool,
 }
 
 impl SpeakerStatus {
@@ -62,10 +68,18 @@ impl SpeakerStatus {
 /// A running speaker. Dropping its last handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SpeakerHandle {
-    config: SpeakerConfig,
+    config: Arc<SpeakerConfig>,
+    /// The `config` of each handle of this speaker, oldest first.
+    handle_configs: watch::Sender<Vec<Arc<SpeakerConfig>>>,
     commands: mpsc::Sender<SpeakerCommand>,
     status: watch::Receiver<SpeakerStatus>,
     task: AbortHandle,
+}
+
+impl Drop for SpeakerHandle {
+    fn drop(&mut self) {
+        self.handle_configs.send_modify(|all| all.retain(|c| !Arc::ptr_eq(c, &self.config)));
+    }
 }
 
 #[derive(Debug)]
@@ -75,7 +89,7 @@ enum SpeakerCommand {
     Drain { prefix: IpNet },
     AnnounceStandby { prefix: IpNet, attributes: PathAttributeTemplate },
     PathDown,
-    SetTcpAuth(Option<tcp_security::TcpAuth>),
+    ApplySettings,
     Shutdown { text: String },
 }
 
@@ -100,9 +114,13 @@ impl Speaker {
             last_down_reason: None,
             anomalies: Vec::new(),
             bfd: None,
+            has_pending_settings: false,
         });
+        let config = Arc::new(config);
+        let (handle_configs, handle_configs_rx) = watch::channel(vec![Arc::clone(&config)]);
         let driver = SpeakerDriver {
-            config: config.clone(),
+            config: Arc::clone(&config),
+            handle_configs: handle_configs_rx,
             speaker,
             commands: commands_rx,
             status_tx,
@@ -111,7 +129,7 @@ impl Speaker {
             bfd: None,
         };
         let task = tokio::spawn(driver.run()).abort_handle();
-        Ok(SpeakerHandle { config, commands, status, task })
+        Ok(SpeakerHandle { config, handle_configs, commands, status, task })
     }
 }
 
@@ -177,15 +195,36 @@ impl SpeakerHandle {
         self.send_command(SpeakerCommand::PathDown)
     }
 
-    /// Returns another handle of this session, whose routes get the attributes of `config`. Returns
-    /// `None` if `config` needs a different session.
-    pub(crate) fn share_session(&self, config: &SpeakerConfig) -> Option<Self> {
-        (self.config.has_same_session(config) && !self.commands.is_closed()).then(|| Self {
-            config: config.clone(),
+    pub(crate) fn newest_config(&self) -> Arc<SpeakerConfig> {
+        Arc::clone(self.handle_configs.borrow().last().unwrap_or(&self.config))
+    }
+
+    pub(crate) fn connects_endpoints_of(&self, config: &SpeakerConfig) -> bool {
+        !self.commands.is_closed() && self.newest_config().has_same_endpoints(config)
+    }
+
+    /// Returns another handle of this session, whose routes get the attributes of `config`.
+    pub(crate) fn share_session(&self, config: SpeakerConfig) -> Result<Self, BgpError> {
+        tcp_security::check_kernel_supports_tcp_auth(config.peer.ip(), config.tcp_auth.as_ref())?;
+        let config = Arc::new(config);
+        self.handle_configs.send_modify(|all| all.push(Arc::clone(&config)));
+        Ok(Self {
+            config,
+            handle_configs: self.handle_configs.clone(),
             commands: self.commands.clone(),
             status: self.status.clone(),
             task: self.task.clone(),
         })
+    }
+
+    /// Applies pending settings even though the router loses a holder's route for a moment.
+    pub(crate) fn apply_settings_now(&self) -> Result<(), BgpError> {
+        self.send_command(SpeakerCommand::ApplySettings)
+    }
+
+    /// Returns the prefixes for which the peer has a holder's route.
+    pub(crate) fn served_prefixes(&self) -> Vec<IpNet> {
+        served_prefixes(&self.status.borrow().advertised_routes)
     }
 
     pub(crate) fn shares_session_with(&self, other: &Self) -> bool {
@@ -197,8 +236,16 @@ impl SpeakerHandle {
         if self.config.tcp_auth == config.tcp_auth {
             return Ok(false);
         }
-        self.send_command(SpeakerCommand::SetTcpAuth(config.tcp_auth.clone()))?;
-        self.config.tcp_auth.clone_from(&config.tcp_auth);
+        if self.commands.is_closed() {
+            return Err(BgpError::SpeakerStopped);
+        }
+        let new = SpeakerConfig { tcp_auth: config.tcp_auth.clone(), ..self.config().clone() };
+        let old = std::mem::replace(&mut self.config, Arc::new(new));
+        self.handle_configs.send_modify(|all| {
+            if let Some(own) = all.iter_mut().find(|c| Arc::ptr_eq(c, &old)) {
+                *own = Arc::clone(&self.config);
+            }
+        });
         Ok(true)
     }
 
@@ -231,8 +278,14 @@ impl SpeakerHandle {
     }
 }
 
+fn served_prefixes(routes: &BTreeMap<IpNet, RouteOffer>) -> Vec<IpNet> {
+    let served = routes.iter().filter(|(_, offer)| offer.role != RouteRole::Standby);
+    served.map(|(prefix, _)| *prefix).collect()
+}
+
 struct SpeakerDriver {
-    config: SpeakerConfig,
+    config: Arc<SpeakerConfig>,
+    handle_configs: watch::Receiver<Vec<Arc<SpeakerConfig>>>,
     speaker: Speaker,
     commands: mpsc::Receiver<SpeakerCommand>,
     status_tx: watch::Sender<SpeakerStatus>,
@@ -271,15 +324,20 @@ enum DriverEvent {
     ConnectFinished(std::io::Result<BgpConnection>),
     Connection(ConnectionEvent),
     BfdChanged { is_path_lost: bool },
+    HandlesChanged,
     TimerDue,
 }
 
 impl SpeakerDriver {
     async fn run(mut self) {
         self.speaker.handle_input(Instant::now(), SpeakerInput::Start);
+        let mut may_interrupt = false;
         loop {
+            self.apply_newest_settings(may_interrupt).await;
             self.apply_effects().await;
             let event = self.next_event().await;
+            may_interrupt =
+                matches!(event, DriverEvent::Command(Some(SpeakerCommand::ApplySettings)));
             let now = Instant::now();
             match event {
                 DriverEvent::Command(Some(SpeakerCommand::Shutdown { text })) => {
@@ -319,11 +377,32 @@ impl SpeakerDriver {
                 DriverEvent::BfdChanged { is_path_lost: true } => {
                     self.speaker.handle_input(now, SpeakerInput::BfdDown);
                 }
-                // Only the status has changed, and the next iteration publishes it.
-                DriverEvent::BfdChanged { is_path_lost: false } => {}
+                // The next iteration applies the settings, and publishes the status.
+                DriverEvent::BfdChanged { is_path_lost: false } | DriverEvent::HandlesChanged => {}
                 DriverEvent::TimerDue => self.speaker.handle_input(now, SpeakerInput::Tick),
             }
         }
+    }
+
+    async fn apply_newest_settings(&mut self, may_interrupt: bool) {
+        let newest = self.handle_configs.borrow().last().cloned();
+        let Some(newest) = newest else { return };
+        let needs_restart = !self.config.has_same_session(&newest);
+        let must_wait = needs_restart
+            && !may_interrupt
+            && !served_prefixes(&self.speaker.advertised_routes()).is_empty();
+        if !must_wait {
+            if needs_restart {
+                self.shutdown("tierce: new settings").await;
+                self.bfd = None;
+                self.pending_connect = None;
+                self.speaker.restart(Instant::now(), SpeakerConfig::clone(&newest));
+            }
+            self.config = newest;
+        }
+        self.status_tx.send_if_modified(|status| {
+            std::mem::replace(&mut status.has_pending_settings, must_wait) != must_wait
+        });
     }
 
     fn handle_command(&mut self, now: Instant, command: &SpeakerCommand) {
@@ -355,7 +434,7 @@ impl SpeakerDriver {
                 SpeakerInput::AnnounceStandby { prefix }
             }
             SpeakerCommand::PathDown => SpeakerInput::PathDown,
-            SpeakerCommand::SetTcpAuth(ref auth) => return self.config.tcp_auth.clone_from(auth),
+            SpeakerCommand::ApplySettings => return,
             SpeakerCommand::Shutdown { ref text } => SpeakerInput::Shutdown { text },
         };
         self.speaker.handle_input(now, input);
@@ -403,6 +482,7 @@ impl SpeakerDriver {
             outcome = connected => DriverEvent::ConnectFinished(outcome),
             connection_event = connection_event => DriverEvent::Connection(connection_event),
             is_path_lost = bfd_change => DriverEvent::BfdChanged { is_path_lost },
+            Ok(()) = self.handle_configs.changed() => DriverEvent::HandlesChanged,
             () = timer => DriverEvent::TimerDue,
         }
     }
@@ -445,7 +525,7 @@ impl SpeakerDriver {
                 SpeakerEffect::Connect => {
                     anomalies.extend(self.ensure_bfd_started(None));
                     self.pending_connect =
-                        Some(Box::pin(BgpConnection::connect(self.config.clone())));
+                        Some(Box::pin(BgpConnection::connect(SpeakerConfig::clone(&self.config))));
                 }
                 SpeakerEffect::Send(octets) => {
                     let is_queued = self

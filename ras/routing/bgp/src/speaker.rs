@@ -228,6 +228,15 @@ impl Speaker {
         self.process_session_events(now);
     }
 
+    /// Starts again after `SpeakerInput::Shutdown`, with the same routes and a validated `config`.
+    pub(crate) fn restart(&mut self, now: Instant, config: SpeakerConfig) {
+        self.config = config;
+        self.state = SpeakerState::Idle;
+        self.is_shut_down = false;
+        self.reconnect_delay = MIN_RECONNECT_DELAY;
+        self.schedule_reconnect(now);
+    }
+
     pub fn poll_effect(&mut self) -> Option<SpeakerEffect> {
         self.pending_effects.pop_front()
     }

@@ -47,20 +47,41 @@ impl SpeakerGroup {
         Self::spawn_sharing(configs, &[])
     }
 
-    /// Works like [`Self::spawn`], but uses the sessions of `running` where their settings match. A
-    /// session ends with the last group that uses it.
+    /// Works like [`Self::spawn`], but uses the sessions of `running` between the same addresses. A
+    /// session ends with the last group that uses it. It restarts with new settings at once, unless
+    /// a holder's route depends on it.
     ///
     /// # Errors
     ///
     /// Fails like `spawn`.
     pub fn spawn_sharing(configs: Vec<SpeakerConfig>, running: &[&Self]) -> Result<Self, BgpError> {
         Self::validate(&configs)?;
-        let share_or_spawn = |config: SpeakerConfig| {
-            let mut speakers = running.iter().flat_map(|group| &group.0);
-            let shared = speakers.find_map(|speaker| speaker.share_session(&config));
-            shared.map_or_else(|| Speaker::spawn(config), Ok)
+        let running = || running.iter().flat_map(|group| &group.0);
+        let (mut speakers, mut changed) = (Vec::new(), Vec::new());
+        for config in configs {
+            if let Some(shared) = running().find(|s| s.connects_endpoints_of(&config)) {
+                if !shared.newest_config().has_same_session(&config) {
+                    changed.push(shared);
+                }
+                speakers.push(shared.share_session(config)?);
+            } else {
+                speakers.push(Speaker::spawn(config)?);
+            }
+        }
+        // Only this group's sessions are known to outlast the reload.
+        let is_unchanged = |own: &&SpeakerHandle| {
+            let mut users = running().filter(|other| other.shares_session_with(own));
+            users.all(|other| other.config().has_same_session(own.config()))
         };
-        configs.into_iter().map(share_or_spawn).collect::<Result<_, _>>().map(Self)
+        let redundant: Vec<_> =
+            speakers.iter().filter(is_unchanged).flat_map(SpeakerHandle::served_prefixes).collect();
+        for speaker in changed {
+            let served = speaker.served_prefixes();
+            if !served.is_empty() && served.iter().all(|prefix| redundant.contains(prefix)) {
+                speaker.apply_settings_now()?;
+            }
+        }
+        Ok(Self(speakers))
     }
 
     /// Checks the settings without contacting a peer.
@@ -155,7 +176,7 @@ impl SpeakerGroup {
     ///
     /// # Errors
     ///
-    /// Fails if a speaker is busy or has stopped.
+    /// Fails if a speaker is no longer running.
     pub fn replace_tcp_auth(&mut self, configs: &[SpeakerConfig]) -> Result<bool, BgpError> {
         self.0.iter_mut().zip(configs).try_fold(false, |has_changed, (speaker, config)| {
             Ok(speaker.replace_tcp_auth(config)? || has_changed)

@@ -5,7 +5,7 @@
 //!
 //! Invariant *one session*: tickets whose settings differ only in the prefix share an announcer,
 //! because a router accepts one session per host. Announcers share the BGP sessions that they have
-//! in common.
+//! in common, even if one ticket still has the settings from before a reload.
 
 mod diagnostics;
 mod frr;
@@ -156,9 +156,18 @@ impl RouteAnnouncers {
         for route in old {
             let peers = self.route_view(route, &[]).peers;
             for successor in new.iter().filter(|other| other.prefix() == route.prefix()) {
+                // Another ticket may have brought the new settings to the shared sessions already.
+                // Until they apply there, the view has a check that says so.
+                let view = self.route_view(successor, &[]);
+                let is_established = matches!(successor, RouteConfig::Bgp(_))
+                    && view.checks.is_empty()
+                    && view
+                        .peers
+                        .iter()
+                        .any(|new| new.up && peers.iter().any(|old| old.name == new.name));
                 for peer in peers.iter().filter(|peer| peer.up) {
                     *survives_by_prefix.entry(route.prefix()).or_insert(false) |=
-                        keeps_session(route, successor, &peer.name);
+                        is_established || keeps_session(route, successor, &peer.name);
                 }
             }
         }

@@ -88,6 +88,11 @@ pub enum DnsError {
         zone: String,
         code: ResponseCode,
     },
+    /// The name belongs to `zone`, which lies below the configured one.
+    ChildZone {
+        name: String,
+        zone: String,
+    },
     /// The name server serves the zone, but is not its primary.
     NotPrimary {
         server: SocketAddr,
@@ -242,6 +247,11 @@ impl Diagnose for DnsError {
                      @{}",
                         server.ip()
                     ))
+            }
+            Self::ChildZone { name, zone } => {
+                Diagnosis::new(format!("{name} is in the zone {zone}"))
+                    .with_effect("no client would see an update")
+                    .with_remedy(remedy!("configure that zone and its primary"))
             }
             Self::NotPrimary { server, zone, primary } => Diagnosis::new(format!(
                 "{server} takes no updates for {zone}: the zone names {primary} as its \

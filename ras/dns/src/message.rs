@@ -1,6 +1,6 @@
 //! Builds the RFC 2136 messages of a fenced update, and parses the fence record from responses.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, TXT};
@@ -51,8 +51,7 @@ async fn query_authoritative(
 ) -> Result<Vec<Record>, ExchangeError> {
     let server = stream.server_addr();
     let response = send_query(stream, name, record_type, deadline).await?;
-    reject_child_zone(server, &response.authorities, &names.zone, name)
-        .map_err(ExchangeError::Failed)?;
+    reject_child_zone(&response.authorities, &names.zone, name).map_err(ExchangeError::Failed)?;
     Err(ExchangeError::Failed(match response.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => {
             return Ok(response.answers);
@@ -71,7 +70,6 @@ async fn query_authoritative(
 /// Fails if there is a zone cut between `zone` and `name`. An update of `zone` would succeed, but
 /// no client would see it.
 pub(crate) fn reject_child_zone(
-    server: SocketAddr,
     authorities: &[Record],
     zone: &Name,
     name: &Name,
@@ -80,11 +78,7 @@ pub(crate) fn reject_child_zone(
     let mut zones = authorities.iter().filter(marks_zone).map(|record| &record.name);
     let child = zones.find(|apex| apex.num_labels() > zone.num_labels() && apex.zone_of(name));
     let Some(child) = child else { return Ok(()) };
-    let reason = format!(
-        "{name} is in the zone {}; configure that zone and its primary",
-        child.to_lowercase()
-    );
-    Err(DnsError::InvalidResponse { server, reason })
+    Err(DnsError::ChildZone { name: name.to_string(), zone: child.to_lowercase().to_string() })
 }
 
 /// Returns `None` if there is no fence record, even if a wildcard answers in its place.

@@ -95,7 +95,7 @@ async fn query_fence_and_addresses(
         (require_authoritative(fence)?, require_authoritative(v4)?, require_authoritative(v6)?);
     // A server that also has the subzone answers from it, and with authority.
     for name in [&names.service_name, &names.fence_record_name] {
-        reject_child_zone(server, &fence.authorities, &names.zone, name)?;
+        reject_child_zone(&fence.authorities, &names.zone, name)?;
     }
     let mut observed = extract_fence(&names.fence_record_name, &fence.records);
     if observed.is_err() {

@@ -369,4 +369,5 @@ async fn answer_from_a_subzone_is_not_taken_for_a_name_without_holder() {
     };
     let error = tierce_dns::query_primary(&settings, test_deadline()).await.unwrap_err();
     assert!(error.to_string().contains("is in the zone demo.test."), "{error}");
+    assert!(!error.to_string().contains("what listens"), "{error}");
 }

@@ -47,11 +47,16 @@ pub struct Redactor {
 
 impl Redactor {
     /// Registers the name of a cluster object, so that it is shown even if it looks like a secret
-    /// or equals one.
+    /// or equals one. If it is a DNS name, its parent domains become allowed words.
     pub fn allow_name(&mut self, name: &str) {
         if !name.is_empty() {
             self.allowed_names.insert(name.to_owned());
             self.allow_word(name);
+            let mut domain = name.trim_end_matches('.');
+            while let Some((_, parent)) = domain.split_once('.') {
+                self.allowed_words.extend([domain.to_owned(), domain.to_ascii_lowercase()]);
+                domain = parent;
+            }
         }
     }
 
@@ -213,7 +218,11 @@ impl Redactor {
     }
 
     fn is_harmless(&self, word: &str) -> bool {
-        let is_allowed = |part: &str| self.allowed_words.contains(part);
+        let is_allowed = |part: &str| {
+            self.allowed_words.contains(part)
+                || strip_underscored_label(part)
+                    .is_some_and(|name| self.allowed_words.contains(name))
+        };
         let word = word.trim_matches(|c: char| c.is_ascii_punctuation() && !"-/_".contains(c));
         // USER:PASSWORD@HOST is checked separately, because each of its parts may look like a plain
         // word.
@@ -344,6 +353,12 @@ pub fn mask_secrets(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str
     // The longest go first, because one secret may contain another.
     patterns.sort_by(|a, b| (b.len(), b).cmp(&(a.len(), a)));
     patterns.iter().fold(text.to_owned(), |text, form| text.replace(form, MASK))
+}
+
+/// Returns the DNS name that a record such as `_ticket.NAME` belongs to (RFC 8552).
+fn strip_underscored_label(record: &str) -> Option<&str> {
+    let (label, name) = record.strip_prefix('_')?.split_once('.')?;
+    label.bytes().all(|b| b.is_ascii_lowercase()).then_some(name)
 }
 
 /// The parts of a value that a program may print alone: the strings in JSON, or else its lines.

@@ -139,6 +139,22 @@ fn second_pass_removes_short_secrets_and_fragments() {
 }
 
 #[test]
+fn names_derived_from_an_allowed_dns_name_stay() {
+    let mut redactor = Redactor::default();
+    redactor.allow_name("www.K8s.example.net.");
+    for (text, stays) in [
+        ("_ticket.www.k8s.example.net. is in the zone k8s.example.net.", true),
+        ("hunter2.k8s.example.net", false),
+        ("_hunter2.k8s.example.net", false),
+        ("_ticket.hunter2", false),
+        ("password=k8s.example.net", false),
+        ("k8s", false),
+    ] {
+        assert_eq!(redactor.redact_text(text) == text, stays, "{text}");
+    }
+}
+
+#[test]
 fn a_path_stays_unless_a_part_of_it_looks_like_a_secret() {
     for (text, stays) in [
         ("on socket \"/var/run/postgresql/.s.PGSQL.5432\" failed", true),

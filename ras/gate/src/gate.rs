@@ -47,6 +47,7 @@ pub enum ShutPolicy {
     Reject,
     /// Drops what this host receives or sends, but lets it forward packets, so that its containers
     /// reach the holder. A service behind this host or behind its NAT is then not gated.
+    /// Nor is a packet of the host that gets the address only by source NAT.
     Forward,
 }
 

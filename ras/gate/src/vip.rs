@@ -10,6 +10,8 @@
 //! them only while the gate is open.
 
 #[forbid(unsafe_code)]
+pub mod port;
+#[forbid(unsafe_code)]
 pub(crate) mod source_selection;
 
 use crate::netlink::{
@@ -46,6 +48,7 @@ const DEVCONF_FORWARDING: usize = 0;
 const DEVCONF_DISABLE_IPV6: usize = 26;
 const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
 const IFA_FLAGS: u16 = 8;
+const IFA_RT_PRIORITY: u16 = 9;
 const IFA_F_SECONDARY: u8 = 0x01;
 const IFA_F_DADFAILED: u8 = 0x08;
 const IFA_F_DEPRECATED: u8 = 0x20;
@@ -88,6 +91,7 @@ fn errno_mapper(operation: &'static str) -> impl Fn(Errno) -> VipError {
 pub struct Link {
     index: u32,
     mac: Option<[u8; 6]>,
+    master: Option<port::MasterId>,
     is_up: bool,
     has_ipv6: bool,
     forwards_ipv6: bool,
@@ -244,6 +248,7 @@ impl VipManager {
             link = Some(Link {
                 index,
                 mac: mac.filter(|_| kind == ARPHRD_ETHER),
+                master: port::parse_master(&message.body[16..]),
                 is_up,
                 has_ipv6: ipv6_flag(DEVCONF_DISABLE_IPV6) == Some(false),
                 forwards_ipv6: ipv6_flag(DEVCONF_FORWARDING) == Some(true),
@@ -431,6 +436,10 @@ impl VipManager {
                 _ => IFA_F_NODAD | IFA_F_NOPREFIXROUTE,
             };
             out.put_attr(IFA_FLAGS, &flags.to_ne_bytes());
+            // The master's route must win. A renewal can change the metric, but not the flags.
+            if address.is_ipv4() && link.is_port() {
+                out.put_attr(IFA_RT_PRIORITY, &u32::MAX.to_ne_bytes());
+            }
         }
         // rtnetlink has no batch envelope, so pass a sequence number that no pending request uses.
         self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)

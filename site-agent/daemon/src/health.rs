@@ -236,6 +236,10 @@ pub(crate) fn find_missing_prerequisites(
         let needs_records = !ticket.resources.is_empty() || config.cluster.is_some();
         let resource_problem = agent.or_else(|| full_runtime_dir.clone().filter(|_| needs_records));
         let mut fault = |name: &String, ip: Option<_>| match links.as_mut()?.find_link(name) {
+            Ok(link) if ip.is_some() && link.is_port() => {
+                let master = links.as_mut()?.find_master(link)?;
+                Some(format!("the interface {name} is a port; configure {master}"))
+            }
             Ok(link) if ip.is_some_and(|ip| !link.supports_family_of(ip)) => {
                 Some(format!("IPv6 is disabled on the interface {name}"))
             }
@@ -283,7 +287,7 @@ fn route_loss_warnings(
         let warning = match (links.as_mut().map(|vip| vip.find_link(name)), &own) {
             (Some(Err(VipError::NoInterface(_))), _) => continue,
             (Some(Ok(link)), Some(own)) => {
-                if !link.is_up() || own.iter().any(|a| a.is_on(link)) {
+                if !link.is_up() || link.is_port() || own.iter().any(|a| a.is_on(link)) {
                     continue;
                 }
                 Finding::site_fault(

@@ -97,12 +97,16 @@ pub(crate) fn cached_redactor(config: &Arc<Config>) -> Redactor {
 }
 
 /// Redacts a fault message before other sites receive it. Keeps the systemd unit names in suggested
-/// commands, which would look like secrets if they contain a digit.
+/// commands and this machine's interfaces, which would look like secrets if they contain a digit.
 pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
     let words: Vec<_> = text.split([' ', ';']).collect();
     for window in words.windows(3) {
         let unit = match window {
             ["systemctl", _, unit] | ["journalctl", "-u", unit] => unit,
+            [_, "interface", name] if is_local_interface(name) => {
+                redactor.allow_word(name);
+                continue;
+            }
             [_, "rm", record] if record.starts_with("/run/tierce/") => record,
             _ => continue,
         };
@@ -111,6 +115,10 @@ pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
         }
     }
     redactor.redact_text(text)
+}
+
+fn is_local_interface(name: &str) -> bool {
+    !name.contains('/') && std::fs::exists(format!("/sys/class/net/{name}")).unwrap_or(false)
 }
 
 fn add_configs_and_redact(
@@ -234,7 +242,12 @@ mod tests {
         ] {
             assert_eq!(redact(advice), advice);
         }
-        for secret in ["systemctl stop hunter2", "hunter2@db.service", "password=hunter2.scope"] {
+        for secret in [
+            "systemctl stop hunter2",
+            "the interface hunter2",
+            "hunter2@db.service",
+            "password=hunter2.scope",
+        ] {
             assert!(!redact(secret).contains("hunter2"), "{secret}");
         }
     }

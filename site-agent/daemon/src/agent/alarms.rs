@@ -106,7 +106,9 @@ impl Agent {
             let unreachable =
                 shared.local_fault(name.as_str()).await.filter(Fault::cuts_off_clients);
             let unreachable = unreachable.map(|f| {
-                f.redacted_for_ledger(|reason| Arc::make_mut(&mut redactor).redact_text(reason))
+                f.redacted_for_ledger(|reason| {
+                    crate::report::redact_fault(Arc::make_mut(&mut redactor), reason)
+                })
             });
             let unreachable = unreachable.map(|fault| TicketUpdate::Fault(Some(fault)));
             for update in unreachable.into_iter().chain([result]) {

@@ -1,0 +1,115 @@
+//! Recognizes the ports of bridges, bonds and teams.
+//!
+//! The kernel accepts an address on a port, but delivers the port's packets to its master. The
+//! address's subnet route can then shadow the master's, which cuts the host off. Otherwise an
+//! IPv4 address still answers through the master, so its removal would cause an outage.
+
+use std::fmt;
+
+use nix::net::if_::if_indextoname;
+
+use super::{Link, VipManager};
+use crate::netlink::find_attr;
+
+const IFLA_MASTER: u16 = 10;
+const IFLA_LINKINFO: u16 = 18;
+const IFLA_INFO_SLAVE_KIND: u16 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MasterId {
+    Index(u32),
+    OpenVswitch,
+}
+
+/// The interface that can carry an address in place of a port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Master {
+    Named(String),
+    /// The kernel knows only the datapath that all bridges share.
+    OpenVswitch,
+    Unknown,
+}
+
+impl fmt::Display for Master {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(name) => write!(f, "the interface {name}"),
+            Self::OpenVswitch => f.write_str("its bridge (ovs-vsctl show)"),
+            Self::Unknown => f.write_str("its master (ip link)"),
+        }
+    }
+}
+
+/// Returns `None` for a member of a VRF, which has a master but carries its own addresses.
+pub(super) fn parse_master(link_attrs: &[u8]) -> Option<MasterId> {
+    let index = u32::from_ne_bytes(*find_attr(link_attrs, IFLA_MASTER)?.first_chunk()?);
+    match find_attr(find_attr(link_attrs, IFLA_LINKINFO)?, IFLA_INFO_SLAVE_KIND)? {
+        b"bridge\0" | b"bond\0" | b"team\0" => Some(MasterId::Index(index)),
+        b"openvswitch\0" => Some(MasterId::OpenVswitch),
+        _ => None,
+    }
+}
+
+impl Link {
+    pub fn is_port(&self) -> bool {
+        self.master.is_some()
+    }
+}
+
+impl VipManager {
+    /// Returns `None` unless `link` is a port. For a port of a bond in a bridge, it is the bridge.
+    pub fn find_master(&mut self, link: Link) -> Option<Master> {
+        let MasterId::Index(index) = link.master? else { return Some(Master::OpenVswitch) };
+        let Ok(Some(master)) = self.query_link(index, None) else { return Some(Master::Unknown) };
+        Some(self.find_master(master).unwrap_or_else(|| {
+            if_indextoname(index)
+                .map_or(Master::Unknown, |name| Master::Named(name.to_string_lossy().into_owned()))
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::netlink::MessageBuilder;
+
+    #[test]
+    fn a_vrf_member_is_no_port() {
+        for kind in ["bridge", "bond", "team", "openvswitch", "vrf"] {
+            let mut attrs = MessageBuilder::default();
+            attrs.put_attr(IFLA_MASTER, &7u32.to_ne_bytes());
+            attrs.put_nested(IFLA_LINKINFO, |info| info.put_str(IFLA_INFO_SLAVE_KIND, kind));
+            assert_eq!(parse_master(attrs.as_bytes()).is_none(), kind == "vrf", "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_port_keeps_its_address_but_yields_the_subnet_route() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let ip = |args: &str| {
+            let output = std::process::Command::new("ip").args(args.split(' ')).output().unwrap();
+            assert!(output.status.success(), "{args}: {output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        ip("link add v0 up type veth peer name v1");
+        ip("link set v1 up");
+        ip("link add br0 up type bridge");
+        let (mut vip, address) = (VipManager::open().unwrap(), "10.9.0.100".parse().unwrap());
+        let link = vip.find_link("v0").unwrap();
+        vip.add_address(link, address, 24, Duration::MAX).unwrap();
+        ip("link set v0 master br0");
+        ip("address add 10.9.0.1/24 dev br0 metric 425");
+        let link = vip.find_link("v0").unwrap();
+        vip.add_address(link, address, 24, Duration::MAX).unwrap();
+        assert_eq!(vip.find_master(link), Some(Master::Named("br0".into())));
+        assert!(ip("address show v0").contains("10.9.0.100/24"));
+        assert!(ip("route get 10.9.0.3").contains("dev br0"));
+        vip.delete_address(link, address, 24).unwrap();
+        assert_eq!(ip("route show dev v0"), "");
+    }
+}

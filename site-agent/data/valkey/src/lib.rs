@@ -354,6 +354,7 @@ impl Driver for Valkey {
             command("ACL DELUSER", &[&format!("tierce-{}", self.spec.local_copy)]),
         ];
         session.send(&preparation).await?;
+        session.unpause().await;
         if !status.has_backlog {
             // A server that has had no primary since its start creates it for its first replica.
             session.send(&[command("REPLICAOF NO ONE", &[])]).await?;

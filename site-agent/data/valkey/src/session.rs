@@ -62,6 +62,13 @@ impl Session {
         Ok(())
     }
 
+    /// Ends a `CLIENT PAUSE`, which outlives a change of role and holds back the timeline marker.
+    /// The server must be a replica, so that it refuses the writes that were waiting.
+    pub(crate) async fn unpause(&self) {
+        // A server that forbids the command must still be able to follow and to take over.
+        let _ = self.send(&[command("CLIENT UNPAUSE", &[])]).await;
+    }
+
     /// The session stays logged in after a refusal.
     pub(crate) async fn rejects_password(&self, password: &str) -> bool {
         let result = self.send(&[command("AUTH default", &[password])]).await;

@@ -262,6 +262,66 @@ pub(crate) fn find_address_conflicts(registry: &Registry, config: &Config) -> Ve
     findings
 }
 
+/// The prefixes that the other sites have for one ticket. They come from the ledger, so they stay
+/// known while a site is silent.
+#[derive(Debug, Default)]
+pub(crate) struct RivalRoutes(BTreeMap<MemberName, BTreeSet<IpNet>>);
+
+impl RivalRoutes {
+    fn new(ticket: &Ticket, sites: &[MemberName], site: &MemberName) -> Self {
+        let routes = sites.iter().filter(|other| *other != site).filter_map(|other| {
+            let routes = EndpointsByKind::new(ticket.endpoint_report(other)?).routes;
+            (!routes.is_empty()).then(|| (other.clone(), routes))
+        });
+        Self(routes.collect())
+    }
+
+    pub(crate) fn by_ticket(registry: &Registry, site: &MemberName) -> BTreeMap<String, Self> {
+        let sites = registry.voting_site_names();
+        let rivals = registry.tickets().map(|ticket| (ticket, Self::new(ticket, &sites, site)));
+        let rivals = rivals.filter(|(_, rivals)| !rivals.0.is_empty());
+        rivals.map(|(ticket, rivals)| (ticket.name.to_string(), rivals)).collect()
+    }
+
+    /// Returns a route that loses to `prefix` by longest match, whatever the metrics are. Each site
+    /// counts, because it may become the holder before this site hears of that.
+    pub(crate) fn find_outbid(&self, prefix: IpNet) -> Option<(&MemberName, IpNet)> {
+        self.0.iter().find_map(|(site, routes)| {
+            let covering = routes.iter().copied().filter(|route| route.contains(&prefix));
+            let best = covering.max_by_key(IpNet::prefix_len)?;
+            (best.prefix_len() < prefix.prefix_len()).then_some((site, best))
+        })
+    }
+}
+
+pub(crate) fn withheld_standby_route_warning(
+    ticket: &Ticket,
+    sites: &[MemberName],
+) -> Option<Finding> {
+    let name = &ticket.name;
+    let mut standbys =
+        sites.iter().filter(|site| ticket.holder().is_none_or(|grant| grant.site != *site));
+    let text = standbys.find_map(|site| {
+        ticket.endpoint_report(site)?.endpoints.iter().find_map(|endpoint| {
+            let Endpoint::Route { network, prefix_len, is_announced_on_standby: true, .. } =
+                *endpoint
+            else {
+                return None;
+            };
+            let prefix = IpNet::new(network, prefix_len).ok()?;
+            let rivals = RivalRoutes::new(ticket, sites, site);
+            let (other, wider) = rivals.find_outbid(prefix)?;
+            Some(format!(
+                "{site} withholds the standby route of {name}: {prefix} would attract clients \
+                 from {wider} at {other}"
+            ))
+        })
+    })?;
+    let remedy = remedy!("give all sites the same prefixes, then: {}", Tierce::ConfigReload);
+    let finding = Finding::new(Severity::Degraded, Cause::Config, text, remedy);
+    Some(Finding { ticket: Some(name.to_string()), ..finding })
+}
+
 /// Reports a standby route that routers may prefer to the holder's. They reach the MED only if all
 /// routes of the ticket have the same AS path, policy and neighbouring AS.
 pub(crate) fn unsafe_standby_route_finding(
@@ -353,6 +413,20 @@ mod tests {
         assert_eq!(gap(&["[[address]]\nip = '198.51.100.1'\n"], &[ADDRESS]), None);
         assert_eq!(gap(&[&name("198.51.100.1")], &[ADDRESS, BIRD, &name("192.0.2.10")]), None);
         assert!(report(&["[[resource]]\nid = 'ip'\nagent = 'ocf:heartbeat:IPaddr2'\n"]).is_partial);
+    }
+
+    #[test]
+    fn only_a_more_specific_prefix_outbids_another_site() {
+        let outbids = |own: &str, other: &[&str]| {
+            let routes = other.iter().map(|prefix| prefix.parse().unwrap()).collect();
+            let rivals = RivalRoutes(BTreeMap::from([("paris".parse().unwrap(), routes)]));
+            rivals.find_outbid(own.parse().unwrap()).is_some()
+        };
+        let (host, subnet) = ("192.0.2.10/32", "192.0.2.0/24");
+        assert!(outbids(host, &[subnet]));
+        assert!(!outbids(subnet, &[host]));
+        assert!(!outbids(host, &[subnet, host]));
+        assert!(!outbids(host, &["198.51.100.0/24", "::/0"]));
     }
 
     #[test]

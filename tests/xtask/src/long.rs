@@ -104,6 +104,8 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "slow-client",
                     "frr-prefix",
                     "name-move",
+                    "bgp-reload",
+                    "bridge-port",
                     "partial-endpoints",
                 ],
             )

@@ -252,17 +252,7 @@ impl Agent {
         self.freeze_policy_tickets = new.tickets_with_freeze_policy();
         let pending = tickets_with_old_settings(&runs);
         let endpoint_error = runs.into_values().find_map(|run| run.endpoint_reload_error);
-        let (applied, changed): (Vec<_>, Vec<_>) = old
-            .changed_tickets(&new)
-            .into_iter()
-            .partition(|name| old.differs_only_in_endpoints(&new, name) && !pending.contains(name));
-        if !applied.is_empty() {
-            let names = applied.join(", ");
-            messages.push(format!("the addresses, routes and names of {names} are in force"));
-        }
-        if !changed.is_empty() {
-            messages.push(format!("settings of {} apply at their next start", changed.join(", ")));
-        }
+        messages.extend(describe_ticket_changes(&old, &new, &pending));
         let before = old.ticket_policies();
         let mut policies = new.ticket_policies();
         policies.retain(|p| before.iter().any(|b| b.0 == p.0) && !before.contains(p));
@@ -360,6 +350,26 @@ async fn reject_new_address_conflict(
     });
     let conflict = conflict.await.ok_or(ReloadError::MemberBusy)?;
     conflict.map_or(Ok(()), |finding| Err(ReloadError::AddressConflict(finding)))
+}
+
+fn describe_ticket_changes(old: &Config, new: &Config, pending: &[String]) -> Vec<String> {
+    let mut messages = Vec::new();
+    let (kept, removed): (Vec<_>, Vec<_>) =
+        old.changed_tickets(new).into_iter().partition(|name| new.ticket(name).is_some());
+    if !removed.is_empty() {
+        messages.push(format!("this site no longer has settings for {}", removed.join(", ")));
+    }
+    let (applied, changed): (Vec<_>, Vec<_>) = kept
+        .into_iter()
+        .partition(|name| old.differs_only_in_endpoints(new, name) && !pending.contains(name));
+    if !applied.is_empty() {
+        let names = applied.join(", ");
+        messages.push(format!("the addresses, routes and names of {names} are in force"));
+    }
+    if !changed.is_empty() {
+        messages.push(format!("settings of {} apply at their next start", changed.join(", ")));
+    }
+    messages
 }
 
 /// Returns the tickets whose endpoints may still be open with the settings from before a reload.

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
+use crate::endpoint_report::RivalRoutes;
 pub(crate) use diagnostics::bfd_warnings;
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 pub(crate) use frr::find_unannounceable_routes;
@@ -69,6 +70,8 @@ pub(crate) struct RouteAnnouncers {
     repair: RouteRepairState,
     /// Marks this agent's routes in FRR.
     owner: Option<String>,
+    /// Keyed by ticket name.
+    rival_routes: BTreeMap<String, RivalRoutes>,
     /// From the last reload.
     pub(crate) preloaded_backends: PreloadedBackends,
 }
@@ -83,9 +86,46 @@ impl RouteAnnouncers {
         self.repair.target.orphan_sweeper.set_routes(self.owner.clone(), routes);
     }
 
+    /// Returns those of `routes` whose standby advertisement changes, for `ensure_withdrawn`.
+    /// Sending all routes again could fill a speaker's queue.
+    pub(crate) fn set_rival_routes<'a>(
+        &mut self,
+        ticket: &str,
+        routes: &'a [RouteConfig],
+        rivals: RivalRoutes,
+    ) -> Vec<&'a RouteConfig> {
+        let before: Vec<_> =
+            routes.iter().map(|route| self.advertisement_without_ticket(ticket, route)).collect();
+        self.rival_routes.insert(ticket.to_owned(), rivals);
+        let mut changed = Vec::new();
+        for (route, before) in routes.iter().zip(before) {
+            if self.advertisement_without_ticket(ticket, route) != before {
+                self.repair.withdrawn_routes.remove(&(route.speaker_sharing_key(), route.prefix()));
+                changed.push(route);
+            }
+        }
+        changed
+    }
+
+    /// A standby route only saves time, so it is withheld if it could lead clients to a shut gate.
+    fn advertisement_without_ticket(&self, ticket: &str, route: &RouteConfig) -> Advertisement {
+        let outbid = self.rival_routes.get(ticket).and_then(|r| r.find_outbid(route.prefix()));
+        match route {
+            RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) && outbid.is_none() => {
+                Advertisement::Standby
+            }
+            _ => Advertisement::Withdrawn,
+        }
+    }
+
     /// Starts the route's announcer, and advertises a standby route if one is configured. An
     /// announcer that cannot start is no error: the route's view shows why, and a repair retries.
-    pub(crate) fn start_announcer(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
+    pub(crate) fn start_announcer(
+        &mut self,
+        ticket: &str,
+        route: &RouteConfig,
+    ) -> Result<(), RouteUpdateError> {
+        let advertisement = self.advertisement_without_ticket(ticket, route);
         let announcer = match self.get_or_spawn_announcer(route) {
             Ok(announcer) => announcer,
             Err(reason) => {
@@ -94,7 +134,7 @@ impl RouteAnnouncers {
                 return Ok(());
             }
         };
-        match advertisement_without_ticket(route) {
+        match advertisement {
             // Adopt a route that an external routing daemon still announces, instead of withdrawing
             // it. A restarted agent may still hold the ticket.
             Advertisement::Withdrawn => announcer.adopt_prefix(route.prefix())?,
@@ -118,11 +158,16 @@ impl RouteAnnouncers {
 
     /// Withdraws the route, or reduces it to a standby route. Safety does not depend on this,
     /// because the gate is shut.
-    pub(crate) fn withdraw(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
+    pub(crate) fn withdraw(
+        &mut self,
+        ticket: &str,
+        route: &RouteConfig,
+    ) -> Result<(), RouteUpdateError> {
+        let advertisement = self.advertisement_without_ticket(ticket, route);
         let Some(announcer) = self.announcers.get(&route.speaker_sharing_key()) else {
             return Ok(());
         };
-        Ok(announcer.request_advertisement(route.prefix(), advertisement_without_ticket(route))?)
+        Ok(announcer.request_advertisement(route.prefix(), advertisement)?)
     }
 
     /// After a change of settings, withdraws the routes that no ticket has any more, including
@@ -295,12 +340,5 @@ fn keeps_session(old: &RouteConfig, new: &RouteConfig, peer_name: &str) -> bool 
             old.zip(new).is_some_and(|(old, new)| old.daemon == new.daemon)
         }
         _ => false,
-    }
-}
-
-fn advertisement_without_ticket(route: &RouteConfig) -> Advertisement {
-    match route {
-        RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) => Advertisement::Standby,
-        _ => Advertisement::Withdrawn,
     }
 }

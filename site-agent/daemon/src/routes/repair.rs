@@ -157,10 +157,10 @@ impl RouteAnnouncers {
     }
 
     /// Works like `withdraw`, but does nothing if the route is withdrawn already.
-    pub(crate) fn ensure_withdrawn(&mut self, route: &RouteConfig) {
+    pub(crate) fn ensure_withdrawn(&mut self, ticket: &str, route: &RouteConfig) {
         let id = (route.speaker_sharing_key(), route.prefix());
         if !self.repair.withdrawn_routes.contains(&id)
-            && self.withdraw(route).is_ok()
+            && self.withdraw(ticket, route).is_ok()
             && self.announcers.contains_key(&id.0)
         {
             self.repair.withdrawn_routes.insert(id);

@@ -130,7 +130,7 @@ impl Endpoints {
         }
         self.warn_if_standby_would_answer(settings);
         for route in &settings.routes {
-            if let Err(reason) = self.route_announcers.start_announcer(route) {
+            if let Err(reason) = self.route_announcers.start_announcer(&settings.name, route) {
                 start_blocker = start_blocker.or(Some(format!("route: {reason}")));
             }
         }
@@ -367,7 +367,7 @@ impl Endpoints {
     /// precedence.
     pub(crate) fn withdraw_routes(&mut self, settings: &TicketSettings) {
         for route in &settings.routes {
-            if let Err(reason) = self.route_announcers.withdraw(route) {
+            if let Err(reason) = self.route_announcers.withdraw(&settings.name, route) {
                 tracing::warn!(ticket = %settings.name, reason = %reason, "cannot withdraw the \
                      route");
             }

@@ -93,6 +93,7 @@ pub use stop_ticket::{StopTicketError, stop_ticket};
 use crate::backend::{self, SiteBackend};
 use crate::clock;
 use crate::data::driver;
+use crate::endpoint_report::RivalRoutes;
 use crate::routes::PreloadedBackends;
 
 /// The part of a ticket's policy that decides when another site may take over.
@@ -380,6 +381,7 @@ pub(crate) enum RunnerRequest {
     TicketStatus(String, oneshot::Sender<Option<LocalTicketStatus>>),
     Reconfigure(Vec<TicketConfig>, Timing),
     PreloadRouteBackends(PreloadedBackends),
+    SetRivalRoutes(BTreeMap<String, RivalRoutes>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -471,6 +473,10 @@ impl RunnerHandle {
     /// Call this before [`Self::reconfigure`], so that the runner need not read a key file.
     pub(crate) fn preload_route_backends(&self, backends: PreloadedBackends) {
         self.send_request(RunnerRequest::PreloadRouteBackends(backends));
+    }
+
+    pub(crate) fn set_rival_routes(&self, by_ticket: BTreeMap<String, RivalRoutes>) {
+        self.send_request(RunnerRequest::SetRivalRoutes(by_ticket));
     }
 
     /// Stops the runner. Running resources are left to the guard, which stops them when the lease

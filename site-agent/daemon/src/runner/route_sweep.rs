@@ -1,16 +1,37 @@
 //! Drives the repair of routes, and withdraws those that no completed stop has withdrawn: the
 //! routes of a ticket whose stop has failed, and those that an earlier agent has left behind.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
 
 use super::RunPhase;
 use super::event_loop::RunnerTask;
+use crate::endpoint_report::RivalRoutes;
 
 const ROUTE_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 impl RunnerTask {
+    /// Corrects the standby routes at once, because the sweep waits for the end of the grace.
+    pub(super) fn apply_rival_routes(&mut self, mut rivals: BTreeMap<String, RivalRoutes>) {
+        let announcers = &mut self.endpoints.route_announcers;
+        for entry in self.tickets.iter().filter(|entry| !entry.settings.routes.is_empty()) {
+            let (settings, machine) = (&entry.settings, &entry.state_machine);
+            let rivals = rivals.remove(&settings.name).unwrap_or_default();
+            let changed = announcers.set_rival_routes(&settings.name, &settings.routes, rivals);
+            if !machine.should_run() && machine.phase() == RunPhase::Stopped {
+                for route in changed {
+                    announcers.ensure_withdrawn(&settings.name, route);
+                }
+            }
+        }
+        // A reload can give the remaining tickets their first routes.
+        for (ticket, rivals) in rivals {
+            announcers.set_rival_routes(&ticket, &[], rivals);
+        }
+    }
+
     pub(super) fn sweep_routes(&mut self, now: HolderTime) {
         if now < self.next_route_sweep_at {
             return;
@@ -35,7 +56,9 @@ impl RunnerTask {
             };
             if !machine.should_run() && !is_stopping_under_lease() {
                 let announcers = &mut self.endpoints.route_announcers;
-                settings.routes.iter().for_each(|route| announcers.ensure_withdrawn(route));
+                for route in &settings.routes {
+                    announcers.ensure_withdrawn(&settings.name, route);
+                }
             }
         }
     }

@@ -20,6 +20,7 @@ use tierce_ticket::timing::format_exact_duration;
 
 use super::AgentSnapshot;
 use crate::clones::{describe_moved_store, describe_wait_after_boot};
+use crate::endpoint_report::withheld_standby_route_warning;
 use crate::format::saturating_millis;
 use crate::limits::MAX_REPORTED_FINDINGS;
 
@@ -39,6 +40,11 @@ impl AgentSnapshot {
         warnings.extend(member_state.awaits_previous_lease.then(describe_wait_after_boot));
         warnings.extend(self.unfinished_removal_warning());
         warnings.extend(crate::routes::bfd_warnings(tickets.iter().flat_map(|t| &t.routes)));
+        if member_state.is_quorate() {
+            let sites = member_state.voting_sites();
+            let withheld = known.iter().filter_map(|t| withheld_standby_route_warning(t, &sites));
+            warnings.extend(withheld.take(MAX_REPORTED_FINDINGS));
+        }
         let prerequisites = self.local.missing_prerequisites.values();
         warnings.extend(prerequisites.filter_map(|missing| missing.route_loss_warning.clone()));
         warnings.extend(super::differences::difference_warnings(&differences));

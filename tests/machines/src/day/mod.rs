@@ -11,7 +11,7 @@ mod setups;
 mod witness;
 pub(crate) mod year;
 
-use std::fs;
+use std::fs::{self, File};
 
 use anyhow::{Context as _, Result, ensure};
 use tierce_tests::random::Random;
@@ -90,11 +90,22 @@ pub(crate) fn run_events_on_setup(
     options: &Options,
 ) -> Result<()> {
     let setup: &ClusterSetup = find_by_name(options.available_setups(), name, |setup| setup.name)?;
+    // Boots saturate a small host. A holder's reboot waits for those of the other set-ups, because
+    // their load would count as its outage.
+    let boot_lock = File::create(paths.log_dir.with_file_name("boot.lock"))?;
+    boot_lock.lock_shared()?;
     observe_setup(paths, setup, |cluster, witness| {
         let mut failures = Vec::new();
         for event in options.build_event_sequence()? {
-            let (cost, recovery) =
-                witness.measure_cost(event.name, |holder| (event.action)(cluster, holder))?;
+            boot_lock.unlock()?;
+            let (cost, recovery) = witness.measure_cost(event.name, |holder| {
+                match event.name {
+                    "reboot-others" => boot_lock.lock_shared()?,
+                    "reboot-holder" => boot_lock.lock()?,
+                    _ => {}
+                }
+                (event.action)(cluster, holder)
+            })?;
             recovery?;
             let violations = cost.violations(&event.max_cost);
             let verdict =

@@ -408,7 +408,79 @@ pub(crate) fn build_operation_result(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use tierce_scheduler::history::OperationRecord;
+
     use super::*;
+
+    fn primary_operation(task: Task, command: &str, timeout: u64) -> Operation {
+        Operation {
+            record: OperationRecord {
+                node: "n1".into(),
+                node_id: "1".into(),
+                is_remote_node: false,
+                rsc: "db".into(),
+                instance: "db".into(),
+                class: "ocf".into(),
+                provider: "tierce".into(),
+                agent: PRIMARY_AGENT_TYPE.into(),
+                container: None,
+                task,
+                interval_ms: 0,
+                rc: 0,
+                target_rc: 0,
+                op_status: None,
+                extra_attributes: Vec::new(),
+                digest: None,
+                timestamp: 0,
+            },
+            parameters: vec![("command".into(), command.into())],
+            reload: false,
+            timeout,
+            start_delay_ms: 0,
+            fail_count_increment: None,
+            required_tickets: Vec::new(),
+            contained: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn promotion_timeout_grows_until_a_start_succeeds() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = dir.path().join("resource.d/tierce").join(PRIMARY_AGENT_TYPE);
+        fs::create_dir_all(script.parent().unwrap()).unwrap();
+        fs::write(&script, "#!/bin/sh\n[ $1 != start ] || exec $OCF_RESKEY_command\n").unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+        let settings = tierce_executor::Settings {
+            process_owner_id: dir.path().display().to_string(),
+            ocf_root: dir.path().into(),
+            agent_state_dir: dir.path().join("state"),
+            runtime_unit_dir: None,
+            ..tierce_executor::Settings::new("n1")
+        };
+        let node = ActionExecutor {
+            executor: Executor::new(settings).unwrap(),
+            resource_agent_env: Arc::default(),
+            required_tickets: Vec::new(),
+            rejected_starts: Arc::default(),
+            promotion_timeouts: Arc::default(),
+        };
+        for (task, command, timeout, expected) in [
+            (Task::Start, "false", 30_000, None),
+            (Task::Start, "sleep 30", 20, Some("40")),
+            (Task::Stop, "true", 30_000, Some("40")),
+            (Task::Start, "false", 30_000, Some("40")),
+            (Task::Start, "sleep 30", 40, Some("80")),
+            (Task::Start, "true", 30_000, None),
+        ] {
+            let operation = primary_operation(task, command, timeout);
+            let result = Box::pin(run_operation(&node.with_held_leases(&[]), &operation)).await;
+            let attributes = node.promotion_timeouts().node_attributes();
+            let published = attributes.first().map(|(_, value)| value.as_str());
+            assert_eq!(published, expected, "{task} {command}: {result:?}");
+        }
+    }
 
     #[test]
     fn degraded_status_keeps_the_expected_role() {

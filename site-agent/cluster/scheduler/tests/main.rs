@@ -13,3 +13,4 @@ mod promoted;
 mod reasons;
 mod rules;
 mod tickets;
+mod timeouts;

@@ -452,6 +452,10 @@ impl AgentSnapshot {
             _ if report.driver_error.is_some() && self.awaits_primary(ticket, data, copy_name) => {
                 (Cause::StandbyUnfit, text, remedy!("wait for the primary: {}", Tierce::Status))
             }
+            _ if report.driver_error.is_some() && report.role == CopyRole::Seeding => {
+                let next = remedy!("remove that cause if it remains; another attempt is running");
+                (Cause::StandbyUnfit, text, next)
+            }
             _ if report.driver_error.is_some() => {
                 let next = remedy!(
                     "repair it; only if its data is broken or its log is gone, {}",

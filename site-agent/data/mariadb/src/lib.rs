@@ -4,6 +4,7 @@
 
 mod engine_scan;
 mod filters;
+mod foreign;
 mod primary;
 mod rejoin;
 mod session;
@@ -34,7 +35,7 @@ use tierce_driver_api::{
     Context as _, DetachOutcome, Driver, Error, HelperClient, Peer, Profile, Result, SavedData,
     ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
 };
-use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation};
+use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, WarningKind};
 use tokio::time::{Instant, sleep};
 
 use crate::engine_scan::EngineScan;
@@ -100,6 +101,8 @@ impl Mariadb {
             self.process.replace(ServerProcess { socket_time, ..ServerProcess::default() });
         }
         session.row_cache = Rc::clone(&self.process.borrow().row_cache);
+        let peers = self.spec.addresses.iter().filter(|(copy, _)| **copy != self.spec.local_copy);
+        session.peers = peers.map(|(copy, address)| (copy.to_string(), address.clone())).collect();
         Ok(session)
     }
 
@@ -196,7 +199,14 @@ impl Mariadb {
         }
         let mut observation = status.to_observation(&self.spec.other_copies().collect::<Vec<_>>());
         self.process.borrow().engine_scan.annotate(&mut observation);
+        let blocker = status.ensure_no_errant_connection().err();
         system_tables::annotate(&self.settings.directory, status.version, &mut observation).await?;
+        if let Some(error) = blocker {
+            observation.warnings.insert(WarningKind::Promotion, error.to_string());
+        } else if let Some(connection) = status.foreign_connections.first() {
+            let warning = connection.warning(status.is_read_only);
+            observation.warnings.entry(WarningKind::Other).or_insert(warning);
+        }
         if observation.problem.is_none() {
             observation.problem = self.find_problem(session).await?;
         }
@@ -317,7 +327,9 @@ impl Driver for Mariadb {
             let _ = self.with_session(async |_| Ok(())).await;
             session.run(&[RESTORE_DURABILITY]).await?;
             let status = self.read_status(session).await?;
-            if !status.is_read_only {
+            if status.is_read_only {
+                session.stop_appliers(&status.foreign_connections).await?;
+            } else {
                 self.process.borrow_mut().engine_scan.start_if_due(&self.settings);
             }
             // A failed write must not prevent the repairs below.

@@ -143,6 +143,13 @@ impl Mariadb {
     /// been idle, or in one statement, for a second, unless they are committing.
     pub(crate) async fn end_writes(&self, session: &mut Session, urgency: Urgency) -> Result<()> {
         acquire_lock(session).await?;
+        let foreign = session.read_connections().await?.foreign;
+        if foreign.iter().any(|connection| connection.is_applying) {
+            // The log should end before the server looks like a standby. But an applier may wait
+            // for a client's lock, so only the second stop, after the clients' end, must succeed.
+            let stop = self.with_session(async |other| other.stop_appliers(&foreign).await);
+            let _ = timeout(Duration::from_millis(200), Box::pin(stop)).await;
+        }
         let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
         if !answer.flag("demoted")? {
             let mut limit = Duration::from_millis(200);
@@ -165,6 +172,7 @@ impl Mariadb {
             self.end_client_sessions(session).await?;
             session.run(&["set global read_only = 1", "unlock tables"]).await?;
         }
+        session.stop_appliers(&foreign).await?;
         session.run(&[RELEASE_LOCK]).await.map(drop)
     }
 
@@ -172,6 +180,7 @@ impl Mariadb {
         acquire_lock(session).await?;
         let status = self.read_status(session).await?;
         ensure!(status.source.is_none(), "it still follows another server");
+        status.ensure_no_errant_connection()?;
         ensure!(!status.has_filter, FILTER_PROBLEM);
         if !self.renumber_reset_log(session, &status).await? {
             let created_at = status.log_created_at.unwrap_or(0);

@@ -24,6 +24,13 @@ pub(crate) const STAGING_SUFFIX: &str = "seeding";
 /// A new copy is flushed once, when it is complete.
 const NO_SYNC_OPTIONS: [&str; 2] = ["--debug-no-sync", "--innodb-flush-log-at-trx-commit=0"];
 
+/// A condition that is true, or overflows if the dump's own session has a limit. A `LIMIT` clause
+/// would not make the dump immune, because the limit also cuts its lists of tables and columns.
+const SELECT_LIMIT_GUARD: &str = "~0 + (@@sql_select_limit <> ~0)";
+/// Under a very low limit, the dump finds no table and never evaluates the guard. So it must bring
+/// this table back, which a server reads only at its start.
+const SENTINEL_TABLE: &str = "mysql.time_zone_leap_second";
+
 impl RemoteServer<'_> {
     /// Each query is watched by itself, because the polls can miss a long series of short sessions.
     pub(crate) async fn query_while_alive(&self, query: &str) -> Result<String> {
@@ -59,7 +66,7 @@ impl RemoteServer<'_> {
         const LOAD_SETTINGS: &str = "sql_log_bin = 0, enforce_storage_engine = null";
         let (reader, writer) = std::io::pipe()?;
         let mut dump = self.tool("mariadb-dump")?;
-        dump.args(DUMP_OPTIONS.split(' ')).stdout(writer);
+        dump.args(DUMP_OPTIONS.split(' ')).args(["--where", SELECT_LIMIT_GUARD]).stdout(writer);
         let mut load = Command::new("mariadb");
         load.args(["--no-defaults", "--binary-mode", "--batch", "--max-allowed-packet=1G"])
             .args(["--skip-print-query-on-error", "--user", &target.user])
@@ -68,13 +75,14 @@ impl RemoteServer<'_> {
             .stdin(reader)
             .stdout(Stdio::null());
         let pipeline = async {
-            // The dump inherits the limit when it connects, which is between the two checks.
-            self.check_select_limit().await?;
+            let overflow = format!("'{SELECT_LIMIT_GUARD}' (1690)");
             match tokio::join!(run_piped(dump), run_piped(load)) {
+                (Err(dump), _) if dump.to_string().contains(&overflow) => {
+                    bail!("the dump has inherited a sql_select_limit; remove it at the primary")
+                }
                 (Err(dump), Err(load)) => bail!("{load}; {dump}"),
-                (dump, load) => dump.and(load)?,
-            };
-            self.check_select_limit().await
+                (dump, load) => dump.and(load).map(drop),
+            }
         };
         tokio::select! {
             outcome = Box::pin(pipeline) => outcome,
@@ -139,7 +147,12 @@ impl Mariadb {
             let connect = || Session::connect(&staging.socket, &staging.user);
             wait_until(Duration::from_mins(10), async || Ok(connect().await.is_ok())).await?;
             let mut session = connect().await?;
-            source.dump_into(&staging).await?;
+            let removal = format!("drop table {SENTINEL_TABLE}");
+            session.run(&["set sql_log_bin = 0", &removal, "set sql_log_bin = 1"]).await?;
+            Box::pin(source.dump_into(&staging)).await?;
+            let probe = format!("select 1 from {SENTINEL_TABLE} limit 0");
+            let outcome = session.run(&[&probe]).await;
+            outcome.context("the dump lacks tables; check the primary's sql_select_limit")?;
             // Clients have written since the first scan. If such a value is gone again, the log
             // replaces its row, or the applier stops because it cannot find the row.
             Box::pin(source.check_text()).await?;
@@ -193,9 +206,16 @@ impl Mariadb {
 
     pub(crate) async fn save_copy_and_replace(&self, peer: &Peer) -> Result<SavedData> {
         let saved = sibling(&self.settings.directory, &format!("saved-{}", timestamp()));
+        // A copy that needs a seed may have no server that answers.
+        let query = Box::pin(self.with_session(Session::read_connections));
+        let connections = timeout(Duration::from_secs(1), query).await.ok().and_then(Result::ok);
+        let warning = connections.unwrap_or_default().foreign.first().map(|connection| {
+            let name = &connection.quoted_name;
+            format!("only the saved copy has the foreign connection {name}")
+        });
         self.replace_copy(&self.check_seed(peer).await?, &saved).await?;
         self.try_start_and_follow(peer).await;
-        Ok(SavedData::after_seed(saved.exists().then_some(saved)))
+        Ok(SavedData { warning, ..SavedData::after_seed(saved.exists().then_some(saved)) })
     }
 
     /// Writes the transactions after `shared_offset` to `target`, and returns their number.
@@ -253,7 +273,10 @@ impl Mariadb {
     ) -> Result<SavedData> {
         let query = ["select @@encrypt_binlog is_encrypted"];
         let answer = self.with_session(async |session| session.run(&query).await).await?;
-        if answer.flag("is_encrypted")? {
+        if answer.flag("is_encrypted")?
+            || !self.with_session(Session::read_connections).await?.foreign.is_empty()
+        {
+            // Only the data directory has the definition and position of a foreign connection.
             // `mariadb-binlog` cannot decrypt the files, and an export would store plain text.
             return Box::pin(self.save_copy_and_replace(peer)).await;
         }

@@ -11,6 +11,7 @@ use mysql_async::{Conn, IoError, OptsBuilder, Row, ServerError, Value};
 use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{Error, Result};
 
+use crate::foreign::Connections;
 use crate::status::{Columns, CopyRowCache, ServerStatus, drops_copy_table};
 
 /// Overrides the server's defaults, which are meant for applications. The replication account
@@ -26,6 +27,9 @@ pub(crate) const DRIVER_USER: &str = "substring_index(current_user(), '@', 1)";
 /// On a full disk, a commit has its GTID for a minute before the log has the commit.
 pub(crate) const WRITES_COMMIT: &str = "state in ('Commit', 'Waiting for someone to free space')";
 pub(crate) const AWAITS_STANDBY: &str = "state like 'Waiting for semi-sync ACK%'";
+/// The applier of a foreign connection may be committing unless it is idle.
+const FEEDS_PRIMARY: &str = "not @@read_only and command = 'Slave_SQL'
+    and (state like 'Slave has read all relay log%') is not true";
 
 /// Selects why a dump would not be a true copy.
 pub(crate) const DUMP_PROBLEMS: &str = "select
@@ -101,6 +105,8 @@ fn append_row(columns: &mut Columns, row: &Row) {
 pub(crate) struct Session {
     connection: Conn,
     pub row_cache: Rc<RefCell<CopyRowCache>>,
+    /// The name and address of each other copy.
+    pub peers: Vec<(String, String)>,
 }
 
 impl Session {
@@ -111,7 +117,7 @@ impl Session {
             .max_allowed_packet(Some(1 << 30))
             .init(vec![SESSION_SETTINGS, "set names utf8mb4"]);
         let connection = Conn::new(options).await.map_err(unwrap_error)?;
-        Ok(Self { connection, row_cache: Rc::default() })
+        Ok(Self { connection, row_cache: Rc::default(), peers: Vec::new() })
     }
 
     pub(crate) async fn is_alive(&mut self) -> bool {
@@ -226,14 +232,14 @@ impl Session {
     /// The order matters. Each value is read before those that must not be older than it.
     pub(crate) async fn status(&mut self) -> Result<ServerStatus> {
         let sessions = format!(
-            "select count(if({WRITES_COMMIT} or {AWAITS_STANDBY}, 1, null)) committing,
+            "select count(if({WRITES_COMMIT} or {AWAITS_STANDBY} or {FEEDS_PRIMARY}, 1, null))
+                    committing,
                 count(if(state like 'Master has sent all binlog%', 1, null)) caught_up,
                 max(if({AWAITS_STANDBY} and time >= 5, query_id, null)) overdue,
                 count(if(user = {DRIVER_USER} and id = is_used_lock('tierce'), 1, null)) locked
             from {OTHER_SESSIONS}"
         );
         let queries = [
-            "show all slaves status",
             "select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
                 @@log_bin_basename log,
                 @@global.gtid_domain_id domain, @@max_connections max_connections,
@@ -246,7 +252,8 @@ impl Session {
             "show global status like 'Binlog_snapshot_%'",
         ];
         let mut cache = self.row_cache.borrow().clone();
-        let mut columns = self.run(&queries).await?;
+        let Connections { all, own: mut columns, mut foreign } = self.read_connections().await?;
+        columns.0.extend(self.run(&queries).await?.0);
         columns.pivot_variables();
         match self.run(&["select identity, timeline, began, server, proof from tierce.copy"]).await
         {
@@ -279,8 +286,14 @@ impl Session {
             }
         }
         let is_row_outdated = cache.correct(&mut columns)?;
+        if columns.flag("read_only")? && columns.text("began") == "0" {
+            // A database that is adopted as a replica must apply its relay log before a promotion.
+            columns.0.extend(all.0);
+            foreign.clear();
+        }
         let mut status = ServerStatus::parse(&columns)?;
         status.is_row_outdated = is_row_outdated;
+        status.foreign_connections = foreign;
         if !is_row_outdated {
             self.row_cache.borrow_mut().update(&columns, &status);
         }

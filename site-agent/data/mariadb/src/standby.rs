@@ -79,6 +79,10 @@ impl Mariadb {
     ) -> Result<()> {
         let status = self.read_status(session).await?;
         ensure!(status.is_read_only, "it is a primary");
+        session.stop_appliers(&status.foreign_connections).await?;
+        if !status.was_filtered {
+            status.ensure_no_errant_connection()?;
+        }
         let Some(source) = &status.source else { return Ok(()) };
         // A diverged copy applies nothing below, and must stop acknowledging commits.
         if !status.was_filtered {
@@ -160,6 +164,10 @@ impl Mariadb {
         self.stop_following(session, ReaderPolicy::Wait).await?;
         let status = self.read_status(session).await?;
         ensure!(!status.was_filtered, SKIPPED_EVENTS_PROBLEM);
+        status.ensure_no_errant_connection()?;
+        for connection in &status.foreign_connections {
+            session.disable_connection(connection).await?;
+        }
         ensure!(!status.has_filter, FILTER_PROBLEM);
         status.ensure_unfiltered()?;
         ensure!(!status.has_errant_domain(), "it must be reseeded: it has writes of its own");

@@ -14,6 +14,8 @@ use tierce_ticket::data::{
 };
 use tierce_ticket::ids::CopyName;
 
+use crate::foreign::ForeignConnection;
+
 /// After `RESET MASTER`, nobody knows the last sequence number. No timeline has so many
 /// transactions, so skipping them puts the primary ahead of every standby.
 pub(crate) const RESET_GAP: u64 = 1_000_000_000_000;
@@ -22,7 +24,7 @@ pub(crate) const RESET_GAP: u64 = 1_000_000_000_000;
 pub(crate) const FILTER_PROBLEM: &str =
     "remove its replicate_* and binlog_*_db filters, and restart it: they lose writes";
 pub(crate) const SKIPPED_EVENTS_PROBLEM: &str = "it may lack writes, because it has replicated \
-    with filters or skipped events; only a reseed repairs that";
+    with filters, skipped events or a foreign source; only a reseed repairs that";
 
 /// The values in some result sets, by column name and then by row. NULL is the empty string.
 #[derive(Debug, Default)]
@@ -329,6 +331,8 @@ pub(crate) struct ServerStatus {
     has_sent_whole_log: bool,
     pub source: Option<ReplicationSource>,
     pub source_count: usize,
+    /// `parse` leaves this empty, and its columns must not have their rows.
+    pub foreign_connections: Vec<ForeignConnection>,
     /// `parse` leaves this empty, because it comes from a file.
     pub log_record: Option<LogRecord>,
     /// When log number 1 was created, unless it has been purged. It comes from a file, too.
@@ -380,6 +384,7 @@ impl ServerStatus {
             has_sent_whole_log: columns.flag("caught_up")?,
             source: (source_count > 0).then(|| ReplicationSource::parse(columns)).transpose()?,
             source_count,
+            foreign_connections: Vec::new(),
             log_record: None,
             log_created_at: None,
         })

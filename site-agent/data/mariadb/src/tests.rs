@@ -1,6 +1,7 @@
 use tierce_tests::fuzz;
 use tierce_ticket::data::{CommitWait, Position, StoreHealth, StoreObservation};
 
+use crate::foreign::Connections;
 use crate::primary::may_list_any;
 use crate::rejoin::begins_transaction;
 use crate::settings::{Options, split_address};
@@ -92,6 +93,40 @@ fn standby_is_synchronous_only_with_a_current_proof() {
         }
         let offset = observation.replicas.into_values().next();
         assert_eq!((names.as_str(), offset), (awaited, acknowledged), "{changes}");
+    }
+}
+
+#[test]
+fn foreign_connection_is_not_the_source() {
+    let peers = [("rome".to_owned(), "db".to_owned())];
+    for (row, is_foreign) in [
+        ("Connection_name=feed", true),
+        ("Connection_name=;Master_Host=db;Master_Port=3307", true),
+        ("Connection_name=;Master_Host=db;Master_Port=3306", false),
+        ("Connection_name=rome", false),
+        ("Connection_name=removed;Master_User=tierce", false),
+    ] {
+        let mut connections = Connections::default();
+        connections.push_row(&parse_columns(&format!("{row};Slave_SQL_Running=Yes")), &peers);
+        connections.own.0.extend(parse_columns(&format!("{PRIMARY};read_only=1")).0);
+        let mut status = ServerStatus::parse(&connections.own).unwrap();
+        status.foreign_connections = connections.foreign;
+        assert_eq!(status.source.is_none(), is_foreign, "{row}");
+        assert!(!status.has_errant_applier(), "{row}");
+        status.owns_timeline = false;
+        assert_eq!(status.has_errant_applier(), is_foreign, "{row}");
+    }
+}
+
+#[test]
+fn stopped_foreign_connection_blocks_a_takeover_unless_disabled() {
+    for (delay, is_blocked) in [("0", true), ("2147483647", false)] {
+        let mut connections = Connections::default();
+        connections.push_row(&parse_columns(&format!("SQL_Delay={delay}")), &[]);
+        let columns = parse_columns(&format!("{PRIMARY};{STANDBY}"));
+        let mut status = ServerStatus::parse(&columns).unwrap();
+        status.foreign_connections = connections.foreign;
+        assert_eq!(status.ensure_no_errant_connection().is_err(), is_blocked);
     }
 }
 

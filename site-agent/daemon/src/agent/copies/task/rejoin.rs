@@ -96,7 +96,8 @@ impl CopyTask {
             }
             _ => "its old copy".to_owned(),
         };
-        self.manager.driver_error = None;
+        // Attempts can follow each other without a pause, and would then hide why they fail.
+        self.manager.driver_error = self.rejoin_failure.as_ref().map(|last| last.reason.clone());
         // A rejoin ends the observer, and a pending repair would then go on in a new process.
         self.settings = SettingsReconciler::default();
         self.report_role(driver, CopyRole::Seeding)
@@ -109,6 +110,7 @@ impl CopyTask {
                 self.record_driver_error(error);
                 self.back_off_rejoin(error);
             })?;
+        self.manager.driver_error = None;
         let mut saved =
             if let Response::Saved(saved) = output { saved } else { SavedData::default() };
         saved.is_seeded |= matches!(step, CopyStep::Seed(_));

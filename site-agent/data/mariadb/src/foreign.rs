@@ -1,0 +1,128 @@
+//! Separates the replication connections of others from the one between the copies.
+//!
+//! A foreign connection is a writer that `read_only` does not stop. At a standby, its transactions
+//! would count in place of missing commits. The driver disables it at a former primary, and never
+//! starts or deletes it.
+
+use tierce_driver_api::{Result, bail};
+
+use crate::session::{Session, quote};
+use crate::settings::split_address;
+use crate::status::{Columns, ServerStatus};
+
+/// The account that the set-up creates. It identifies a connection to a copy that was removed.
+const REPLICATION_USER: &str = "tierce";
+/// The longest `MASTER_DELAY`, 68 years. It outlasts a restart, and makes `START SLAVE` harmless.
+const DISABLING_DELAY: &str = "2147483647";
+
+#[derive(Clone, Debug)]
+pub(crate) struct ForeignConnection {
+    /// A string literal of SQL. The default connection is `''`.
+    pub quoted_name: String,
+    pub is_applying: bool,
+    is_disabled: bool,
+}
+
+impl ForeignConnection {
+    pub(crate) fn warning(&self, is_read_only: bool) -> String {
+        let name = &self.quoted_name;
+        let advice = match (is_read_only, self.is_disabled) {
+            (true, true) => "is disabled at this standby".to_owned(),
+            (true, false) => "blocks a takeover; reseed the copy if it has run here".to_owned(),
+            (false, true) => {
+                format!("awaits CHANGE MASTER {name} TO MASTER_DELAY = 0; START SLAVE {name}")
+            }
+            (false, false) => "does not follow the ticket".to_owned(),
+        };
+        format!(
+            "the foreign connection {name} {advice}; \
+            to remove it, STOP SLAVE {name}; RESET SLAVE {name} ALL"
+        )
+    }
+}
+
+impl ServerStatus {
+    /// Returns those that may have raised a standby's position. A demoted primary has all commits.
+    pub(crate) fn errant_connections(&self) -> impl Iterator<Item = &ForeignConnection> {
+        let is_standby = self.is_read_only && (!self.owns_timeline || self.source.is_some());
+        self.foreign_connections.iter().filter(move |foreign| is_standby && !foreign.is_disabled)
+    }
+
+    pub(crate) fn has_errant_applier(&self) -> bool {
+        self.errant_connections().any(|connection| connection.is_applying)
+    }
+
+    /// A stopped connection may have run between two polls, or while the agent was down.
+    pub(crate) fn ensure_no_errant_connection(&self) -> Result<()> {
+        match self.errant_connections().next() {
+            Some(connection) => bail!("{}", connection.warning(self.is_read_only)),
+            None => Ok(()),
+        }
+    }
+}
+
+fn append_columns(target: &mut Columns, row: &Columns) {
+    for (column, values) in &row.0 {
+        target.0.entry(column.clone()).or_default().extend_from_slice(values);
+    }
+}
+
+/// The rows of `SHOW ALL SLAVES STATUS`.
+#[derive(Default)]
+pub(crate) struct Connections {
+    pub all: Columns,
+    pub own: Columns,
+    pub foreign: Vec<ForeignConnection>,
+}
+
+impl Connections {
+    /// `peers` has the name and address of each other copy. MariaDB allows one connection to an
+    /// address, so the driver adopts one that leads to a copy, whatever its name.
+    pub(crate) fn push_row(&mut self, row: &Columns, peers: &[(String, String)]) {
+        let name = row.text("Connection_name");
+        let target = (row.text("Master_Host"), row.number::<u16>("Master_Port").unwrap_or(0));
+        let leads_to_copy = peers.iter().any(|(copy, address)| {
+            copy.eq_ignore_ascii_case(name) || split_address(address).ok() == Some(target)
+        });
+        append_columns(&mut self.all, row);
+        if leads_to_copy || row.text("Master_User") == REPLICATION_USER {
+            append_columns(&mut self.own, row);
+        } else {
+            self.foreign.push(ForeignConnection {
+                quoted_name: quote(name),
+                is_applying: row.text("Slave_SQL_Running") == "Yes",
+                is_disabled: row.text("SQL_Delay") == DISABLING_DELAY,
+            });
+        }
+    }
+}
+
+impl Session {
+    pub(crate) async fn read_connections(&mut self) -> Result<Connections> {
+        let (mut connections, peers) = (Connections::default(), self.peers.clone());
+        let scan = self.for_each_row("show all slaves status", |row| {
+            connections.push_row(row, &peers);
+            Ok(())
+        });
+        Box::pin(scan).await?;
+        Ok(connections)
+    }
+
+    /// The connection keeps the position of its applier, and loses its relay log.
+    pub(crate) async fn disable_connection(
+        &mut self,
+        connection: &ForeignConnection,
+    ) -> Result<()> {
+        let name = &connection.quoted_name;
+        let delay = format!("change master {name} to master_delay = {DISABLING_DELAY}");
+        self.run(&[&format!("stop slave {name}"), &delay]).await.map(drop)
+    }
+
+    /// Leaves the receivers running, because one with a lost source takes seconds to stop.
+    pub(crate) async fn stop_appliers(&mut self, connections: &[ForeignConnection]) -> Result<()> {
+        for connection in connections.iter().filter(|connection| connection.is_applying) {
+            self.run(&[&format!("stop slave {} sql_thread", connection.quoted_name)]).await?;
+        }
+        Ok(())
+    }
+}

@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod admission;
 pub mod archive;
 mod check;
 mod conf_file;

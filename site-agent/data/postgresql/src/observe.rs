@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Instant;
 
 use serde::Deserialize;
 use tierce_driver_api::{Context as _, Result, ensure};
@@ -11,6 +12,7 @@ use tierce_ticket::data::{
 };
 use tierce_ticket::ids::CopyName;
 
+use crate::admission::AdmissionProbe;
 use crate::control::PostmasterStatus;
 use crate::rejoin;
 use crate::server::{LocalServer, available_bytes};
@@ -40,6 +42,8 @@ pub struct ServerStatus {
     pub(crate) max_wal_senders: usize,
     pub(crate) listen_addresses: String,
     pub(crate) is_read_only: bool,
+    /// At most the reserved connections are free.
+    pub(crate) is_full: bool,
     /// By default, the commits of some role or database do not wait for a standby.
     pub(crate) has_local_commits: bool,
     /// The database and the statement that make a subscription's commits wait for a standby.
@@ -82,6 +86,7 @@ impl ServerStatus {
             written_offset: self.written_offset,
             synchronous: parse_names(&self.synchronous_names),
             streaming: self.is_streaming,
+            health: if self.is_full { StoreHealth::Busy } else { StoreHealth::Serving },
             problem: self.find_problem(other_copies),
             ..with_role(if self.is_standby { CopyRole::Standby } else { CopyRole::Primary })
         };
@@ -175,6 +180,7 @@ pub struct StatusReader {
     session: RefCell<Option<Session>>,
     /// Only a standby needs it. At a primary, monitoring tools would take it for a replica.
     wal_sender: RefCell<Option<Session>>,
+    admission: RefCell<AdmissionProbe>,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if the server cannot be queried")]
@@ -232,6 +238,11 @@ impl StatusReader {
                 observation.upstream = observation.position.and_then(|_| upstream(&status));
                 if let Some(text) = find_missing_socket(server) {
                     observation.warnings.insert(WarningKind::Promotion, text);
+                }
+                if let Some(lock) = server.lock_file()
+                    && self.admission.borrow_mut().poll(lock, Instant::now())
+                {
+                    observation.health = StoreHealth::Busy;
                 }
                 if status.is_standby && lacks_room_for_promotion(server, status.segment_bytes) {
                     observation.health = StoreHealth::Stuck;

@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
+use crate::control::LockFile;
 use crate::server::LocalServer;
 
 /// The search path keeps a plain role's function or operator from replacing a built-in one. The
@@ -93,11 +94,7 @@ impl Session {
         let lock = server.lock_file().context("PostgreSQL has no postmaster.pid")?;
         let user = &server.user;
         ensure!(!lock.socket_dir.is_empty(), "unix_socket_directories must not be empty");
-        let mut path = format!("{}/.s.PGSQL.{}", lock.socket_dir, lock.port).into_bytes();
-        if path[0] == b'@' {
-            path[0] = 0;
-        }
-        let socket = UnixStream::connect(std::ffi::OsStr::from_bytes(&path)).await;
+        let socket = connect_socket(&lock).await;
         let socket = socket.map_err(|error| ConnectionRefused(error.to_string()))?;
         let (stream, relayed) = duplex(1 << 16);
         tokio::spawn(relay(relayed, socket, kind));
@@ -225,6 +222,14 @@ impl Session {
     pub(crate) async fn timeline(&self) -> Result<u32> {
         parse_column(&self.row("IDENTIFY_SYSTEM").await?, 1)
     }
+}
+
+pub(crate) async fn connect_socket(lock: &LockFile) -> std::io::Result<UnixStream> {
+    let mut path = format!("{}/.s.PGSQL.{}", lock.socket_dir, lock.port).into_bytes();
+    if path[0] == b'@' {
+        path[0] = 0;
+    }
+    UnixStream::connect(std::ffi::OsStr::from_bytes(&path)).await
 }
 
 pub(crate) fn parse_column<T: FromStr>(row: &[impl AsRef<str>], index: usize) -> Result<T> {

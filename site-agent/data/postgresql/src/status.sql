@@ -16,6 +16,10 @@ select is_standby, conninfo, synchronous_names,
     current_setting('max_wal_senders')::int max_wal_senders,
     current_setting('listen_addresses') listen_addresses,
     current_setting('default_transaction_read_only')::bool is_read_only,
+    (select count(*) from pg_stat_get_activity(null) where backend_type = 'client backend')
+        >= current_setting('max_connections')::int
+            - current_setting('superuser_reserved_connections')::int
+            - coalesce(current_setting('reserved_connections', true)::int, 0) is_full,
     current_setting('synchronous_commit') in ('off', 'local') or exists (
         select from pg_db_role_setting, unnest(setconfig) setting
         where setting ~* '^synchronous_commit=(off|local|false|no|0)$') has_local_commits,

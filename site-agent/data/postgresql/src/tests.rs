@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tierce_driver_api::tools::first_error;
 use tierce_tests::fuzz;
-use tierce_ticket::data::{CommitWait, CopyRole, WarningKind};
+use tierce_ticket::data::{CommitWait, CopyRole, StoreHealth, WarningKind};
 
 use crate::archive::expand_command;
 use crate::check::{find_port_problem, find_setting_problems};
@@ -29,7 +29,7 @@ use crate::upstream::{is_segment_removed, parse_conninfo};
 const STATUS: &str = r#"{"is_standby": false, "conninfo": "", "restore_command": "",
     "is_streaming": false, "synchronous_names": "FIRST 1 (\"rome~0badcafe\")",
     "system_identifier": 7, "started_at": "1.5", "durable_offset": 90, "written_offset": 99,
-    "segment_bytes": 16777216,
+    "segment_bytes": 16777216, "is_full": false,
     "primary_timeline": 2, "is_replay_complete": false, "is_replay_paused": false,
     "is_replay_delayed": false, "max_wal_senders": 10, "listen_addresses": "*",
     "is_read_only": false, "has_local_commits": false, "async_subscriptions": [], "senders": [
@@ -66,6 +66,14 @@ fn slot(name: &str, flags: &str, retained_bytes: Option<u64>) -> Slot {
         is_temporary: flags.contains("temporary"),
         retained_bytes,
     }
+}
+
+#[test]
+fn full_server_is_busy_and_otherwise_unchanged() {
+    let mut full = ServerStatus { is_full: true, ..primary() }.to_observation(2, 1);
+    assert_eq!(full.health, StoreHealth::Busy);
+    full.health = StoreHealth::Serving;
+    assert_eq!(full, primary().to_observation(2, 1));
 }
 
 #[test]

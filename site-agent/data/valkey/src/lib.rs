@@ -61,6 +61,7 @@ pub struct Valkey {
     helper: HelperClient,
     session: Mutex<Option<Session>>,
     is_password_stale: Cell<bool>,
+    forbidden_command: Cell<Option<&'static str>>,
     /// In bytes, as last seen at the primary, which may be this server.
     primary_max_memory: Cell<Option<u64>>,
     write_refusal: Cell<Option<WriteRefusal>>,
@@ -164,6 +165,10 @@ impl Valkey {
             .or(is_denied.then_some("its data directory, or tierce/ in it, is not writable"))
             .or(self.is_password_stale.get().then_some(stale_password));
         observation.warnings.extend(obstacle.map(|text| (WarningKind::Promotion, text.to_owned())));
+        if let Some(words) = self.forbidden_command.get() {
+            let text = format!("a move may fail; allow the user default to run {words}");
+            observation.warnings.insert(WarningKind::Other, text);
+        }
 
         let refusal = WriteRefusal::track(self.write_refusal.get(), status);
         self.write_refusal.set(refusal);
@@ -211,6 +216,7 @@ impl Driver for Valkey {
             helper,
             session: Mutex::default(),
             is_password_stale: Cell::new(false),
+            forbidden_command: Cell::new(None),
             primary_max_memory: Cell::new(None),
             write_refusal: Cell::new(None),
         })
@@ -260,6 +266,9 @@ impl Driver for Valkey {
         // The kept session outlives a change of the password.
         if let Ok(password) = self.password().await {
             self.is_password_stale.set(session.rejects_password(&password).await);
+        }
+        if let Ok(words) = session.find_forbidden_command().await {
+            self.forbidden_command.set(words);
         }
         if status.evicts_as_standby {
             session.send(&[command(FORBID_EVICTION, &[])]).await?;

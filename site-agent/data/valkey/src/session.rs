@@ -66,7 +66,24 @@ impl Session {
     /// The server must be a replica, so that it refuses the writes that were waiting.
     pub(crate) async fn unpause(&self) {
         // A server that forbids the command must still be able to follow and to take over.
+        // `find_forbidden_command` reports that.
         let _ = self.send(&[command("CLIENT UNPAUSE", &[])]).await;
+    }
+
+    /// Checks the commands that only a change of role needs, without running them.
+    pub(crate) async fn find_forbidden_command(&self) -> Result<Option<&'static str>> {
+        for words in ["CLIENT KILL TYPE normal", "CLIENT UNPAUSE"] {
+            let dry_run = command(&format!("ACL DRYRUN default {words}"), &[]);
+            let reply: redis::RedisResult<String> = dry_run.query_async(&mut self.0.clone()).await;
+            match reply {
+                Ok(text) if text == "OK" => {}
+                Err(error) if error.code() == Some("NOPERM") => return Ok(Some("ACL DRYRUN")),
+                Err(error) if error.code() != Some("ERR") => bail!(error),
+                // `ERR` means that the command has been renamed.
+                _ => return Ok(Some(words)),
+            }
+        }
+        Ok(None)
     }
 
     /// The session stays logged in after a refusal.

@@ -10,6 +10,18 @@ use super::ReplicationScenario;
 
 const KILL_SERVER_COMMAND: &str = "kill -9 $(cat $DATA.pid)";
 
+/// Cuts the primary off while its client keeps writing, until rome has taken over.
+fn start_with_paris_diverged() -> Option<ReplicationScenario> {
+    let scenario = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"")?;
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.cluster.net().isolate(PARIS);
+    scenario.wait_for_acked_writes(ROME);
+    scenario.cluster.net().end_isolation(PARIS);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
+    scenario.wait_for_copy_states(PARIS, [Diverged, Primary]);
+    Some(scenario)
+}
+
 impl ReplicationScenario {
     /// Returns the primary's current keys, once the standby has confirmed that it has them. Unlike
     /// later writes, these keys must survive a crash of the primary.
@@ -177,14 +189,7 @@ fn revoke_waits_for_a_stuck_primary_that_has_the_only_copy() {
 #[test]
 #[ignore = "half a minute"]
 fn rewind_that_is_queued_behind_a_failed_one_reaches_the_driver() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
-        return;
-    };
-    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
-    scenario.cluster.net().isolate(PARIS);
-    scenario.wait_for_acked_writes(ROME);
-    scenario.cluster.net().end_isolation(PARIS);
-    scenario.wait_for_copy_states(PARIS, [Diverged, Primary]);
+    let Some(scenario) = start_with_paris_diverged() else { return };
 
     // One request waits in the queue while the other times out, so no poll runs between them.
     scenario.cut_replication(6379).unwrap();
@@ -234,17 +239,9 @@ fn status_advice_restores_primary_after_total_power_loss() {
 
 #[test]
 fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
-    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"about 1MiB\"") else {
-        return;
-    };
-    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    let Some(scenario) = start_with_paris_diverged() else { return };
 
-    // The primary is cut off while its client keeps writing. The rewind must save those writes
-    // (rule D7).
-    scenario.cluster.net().isolate(PARIS);
-    scenario.wait_for_acked_writes(ROME);
-    scenario.cluster.net().end_isolation(PARIS);
-    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
+    // The rewind must save the writes that only paris has (rule D7).
     assert!(scenario.count_lost_writes(ROME) > 5);
     let saved = scenario.list_keys_in_saved_snapshot(
         PARIS,

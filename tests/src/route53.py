@@ -13,6 +13,7 @@ import xml.etree.ElementTree as ET
 from datetime import datetime, timezone
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, urlsplit
+from xml.sax.saxutils import escape
 
 import botocore.session
 from botocore.auth import SigV4Auth
@@ -51,6 +52,7 @@ def page(query):
     out = f"<ListResourceRecordSetsResponse {NS}><ResourceRecordSets>"
     for name, kind in keys[:most]:
         ttl, values = zone[name, kind]
+        values = [escape(value) for value in values]
         data = "".join(f"<ResourceRecord><Value>{v}</Value></ResourceRecord>" for v in values)
         data = f"<TTL>{ttl}</TTL><ResourceRecords>{data}</ResourceRecords>".replace('"', "&quot;")
         if values == ["alias"]:
@@ -95,6 +97,8 @@ def change(path, body):
     fault = faults.pop(0) if faults else None
     if fault in ("Throttling", "PriorRequestNotComplete"):
         raise Refusal(400, fault, "Try again")
+    if fault == "503":
+        raise Refusal(503, "ServiceUnavailable", "Nothing was changed")
     if fault == "hold":
         return held.append(batch["Changes"])
     apply(batch["Changes"], strict=fault != "lax")

@@ -47,6 +47,7 @@ impl FakeRoute53 {
     /// are:
     ///
     /// - `get NAME TYPE` and `put NAME TYPE VALUE` read and write the zone.
+    /// - `faults 503` answers the next batch with a server error, and does not apply it.
     /// - `faults FAULT..` injects one fault into each of the next batches. `drop` and `500` break
     ///   the response. `lax` ignores the conditions. `hold` delays the batch until `release`.
     ///   `Throttling` and `PriorRequestNotComplete` reject it. `close` drops any request.

@@ -130,6 +130,8 @@ pub enum DnsError {
         /// Only the first line of the API's error message.
         message: String,
     },
+    /// Route 53 answered an update with HTTP 5xx, and no retry succeeded. It may have been applied.
+    Route53Failure,
     /// The EC2 metadata service returned no key for an instance role.
     NoInstanceCredentials {
         reason: String,
@@ -155,12 +157,24 @@ pub enum DnsError {
 }
 
 impl DnsError {
-    /// Returns true if the server gave no answer, so that nothing is known about its records.
+    /// Returns true if the server gave no conclusive answer, so that its records are unknown.
     pub fn is_unanswered(&self) -> bool {
         matches!(
             self,
-            Self::Unreachable { .. } | Self::NoResponse { .. } | Self::OutcomeUnknown { .. }
+            Self::Unreachable { .. }
+                | Self::NoResponse { .. }
+                | Self::OutcomeUnknown { .. }
+                | Self::Route53Failure
         )
+    }
+
+    /// Returns the server if it reports a fault of its own, which other sites would meet too.
+    pub fn failing_server(&self) -> Option<DnsEndpoint> {
+        match self {
+            Self::Refused { server, code: ResponseCode::ServFail } => Some((*server).into()),
+            Self::Route53Failure => Some(DnsEndpoint::Route53),
+            _ => None,
+        }
     }
 
     /// Returns true if the fence record belongs to another holder with the same or a newer term.
@@ -302,6 +316,9 @@ impl Diagnose for DnsError {
                     .with_effect("nothing was written")
                     .with_remedy(remedy!("{}", route53_remedy(code)))
             }
+            Self::Route53Failure => Diagnosis::new("Route 53 answered with a server error")
+                .with_effect("the record may be old or new")
+                .with_remedy(remedy!("look at the AWS Health Dashboard")),
             Self::NoInstanceCredentials { reason } => Diagnosis::new(format!(
                 "this machine got no key from EC2's metadata service ({reason})"
             ))

@@ -169,6 +169,30 @@ fn parse_nonce(text: &str) -> Result<Nonce, FenceParseError> {
     Ok(Nonce(nonce))
 }
 
+/// Returns true if a TXT value is somebody else's. One that begins with `v=` and a number is not,
+/// even if it does not parse, because it may hold a newer term.
+pub(crate) fn is_foreign_value(text: &str) -> bool {
+    let version = text.strip_prefix("v=").and_then(|rest| rest.split([' ', '"']).next());
+    version.is_none_or(|version| version.parse::<u64>().is_err())
+}
+
+/// Finds the fence record among the TXT values at `name`. Fails if it is invalid or not unique.
+pub(crate) fn find_fence(
+    name: &str,
+    values: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Result<Option<FenceRecord>, DnsError> {
+    let unreadable = |reason: String| DnsError::FenceUnreadable { name: name.to_owned(), reason };
+    let mut own = values.into_iter().filter(|value| !is_foreign_value(value.as_ref()));
+    let Some(value) = own.next() else { return Ok(None) };
+    if own.next().is_some() {
+        return Err(unreadable("more than one record".into()));
+    }
+    let text: &str = value.as_ref();
+    text.parse::<FenceRecord>()
+        .map(Some)
+        .map_err(|reason| unreadable(format!("{reason}: {text:?}")))
+}
+
 /// Returns `_ticket.<name>`, the DNS name under which the fence record of `name` is stored.
 ///
 /// # Errors
@@ -261,6 +285,19 @@ mod tests {
         ];
         for (text, expected) in cases {
             assert_eq!(text.parse::<FenceRecord>(), Err(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn foreign_values_are_skipped_but_doubtful_fences_are_not() {
+        let fence = fence_record(5, "a", 1);
+        let (own, rival) = (fence.to_string(), fence_record(6, "b", 2).to_string());
+        for foreign in ["ops note", "v=spf1 -all", ""] {
+            assert_eq!(find_fence("n", [foreign]), Ok(None));
+            assert_eq!(find_fence("n", [foreign, own.as_str()]), Ok(Some(fence.clone())));
+        }
+        for doubtful in ["v=2", "v=1 term=9", rival.as_str()] {
+            assert!(find_fence("n", [own.as_str(), doubtful]).is_err(), "{doubtful}");
         }
     }
 

@@ -8,16 +8,22 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use tokio::time::Instant;
 
 use crate::error::DnsError;
-use crate::fence::FenceRecord;
+use crate::fence::{FenceRecord, find_fence, is_foreign_value};
 use crate::propagation::ServedRecords;
 use crate::settings::{Settings, ValidatedNames};
 use crate::transport::{DnsConnection, ExchangeError};
 
-/// Keeps the raw record, because the update's prerequisite must repeat it exactly.
-#[derive(Debug, Clone)]
+/// Keeps the whole TXT RRset, because the update's prerequisite must repeat it exactly.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ObservedFence {
-    pub(crate) raw: Record,
-    pub(crate) parsed: FenceRecord,
+    rrset: Vec<Record>,
+    pub(crate) parsed: Option<FenceRecord>,
+}
+
+impl ObservedFence {
+    pub(crate) fn ttl(&self) -> u32 {
+        self.rrset.first().map_or(0, |record| record.ttl)
+    }
 }
 
 /// If the server refuses the query, returns `Ok` with that response code. A rejected signature is
@@ -81,19 +87,21 @@ pub(crate) fn reject_child_zone(
     Err(DnsError::ChildZone { name: name.to_string(), zone: child.to_lowercase().to_string() })
 }
 
-/// Returns `None` if there is no fence record, even if a wildcard answers in its place.
+/// Leaves out the answers of a wildcard, because a prerequisite does not see them.
 pub(crate) async fn read_fence(
     stream: &mut DnsConnection,
     names: &ValidatedNames,
     deadline: Instant,
-) -> Result<Option<ObservedFence>, ExchangeError> {
+) -> Result<ObservedFence, ExchangeError> {
     let (name, probe) = (&names.fence_record_name, &names.wildcard_probe_name);
     let answers = query_authoritative(stream, names, name, RecordType::TXT, deadline).await?;
     let fence = extract_fence(name, &answers);
-    if fence.is_err() {
+    let is_own_or_absent =
+        fence.as_ref().is_ok_and(|found| found.parsed.is_some() || found.rrset.is_empty());
+    if !is_own_or_absent {
         let wildcard = query_authoritative(stream, names, probe, RecordType::TXT, deadline).await?;
         if has_same_data(&answers, &wildcard) {
-            return Ok(None);
+            return Ok(ObservedFence::default());
         }
     }
     fence.map_err(ExchangeError::Failed)
@@ -112,28 +120,21 @@ pub(crate) async fn read_records(
     let (fence, name) = (read_fence(stream, names, deadline).await?, &names.service_name);
     let mut answers = query_authoritative(stream, names, name, RecordType::A, deadline).await?;
     answers.extend(query_authoritative(stream, names, name, RecordType::AAAA, deadline).await?);
-    Ok(ServedRecords::from_answers(name, fence.map(|fence| fence.parsed), answers))
+    Ok(ServedRecords::from_answers(name, fence.parsed, answers))
 }
 
-/// Returns `None` if `name` has no TXT record. Fails if it has several, or one that is not a valid
-/// fence record.
-pub(crate) fn extract_fence(
-    name: &Name,
-    answers: &[Record],
-) -> Result<Option<ObservedFence>, DnsError> {
-    let is_fence =
-        |record: &&Record| record.name == *name && record.record_type() == RecordType::TXT;
-    let mut records = answers.iter().filter(is_fence);
-    let Some(first) = records.next() else { return Ok(None) };
-    let unreadable = |reason: String| DnsError::FenceUnreadable { name: name.to_string(), reason };
-    if records.next().is_some() {
-        return Err(unreadable("more than one record".into()));
-    }
-    let RData::TXT(txt) = &first.data else { return Err(unreadable("empty".into())) };
-    let [text] = &*txt.txt_data else { return Err(unreadable("several strings".into())) };
-    let text = std::str::from_utf8(text).map_err(|_| unreadable("not text".into()))?;
-    let record = text.parse().map_err(|reason| unreadable(format!("{reason}: {text:?}")))?;
-    Ok(Some(ObservedFence { raw: first.clone(), parsed: record }))
+/// Fails if `name` has several fence records, or an invalid one.
+pub(crate) fn extract_fence(name: &Name, answers: &[Record]) -> Result<ObservedFence, DnsError> {
+    let is_txt = |record: &&Record| record.name == *name && record.record_type() == RecordType::TXT;
+    let rrset: Vec<Record> = answers.iter().filter(is_txt).cloned().collect();
+    let parsed = find_fence(&name.to_string(), rrset.iter().map(txt_value))?;
+    Ok(ObservedFence { rrset, parsed })
+}
+
+/// Separates several strings as a zone file does, so that they never parse as a fence record.
+fn txt_value(record: &Record) -> String {
+    let RData::TXT(txt) = &record.data else { return String::new() };
+    txt.txt_data.iter().map(|part| String::from_utf8_lossy(part)).collect::<Vec<_>>().join("\" \"")
 }
 
 fn empty_update(zone: &Name) -> Message {
@@ -162,19 +163,15 @@ pub(crate) fn add_prerequisite(
 pub(crate) fn build_update_template(
     settings: &Settings,
     names: &ValidatedNames,
-    observed: Option<&ObservedFence>,
+    observed: &ObservedFence,
 ) -> Message {
-    let mut message = empty_update(&names.zone);
-    let rrset = observed.map_or(&[][..], |observed| std::slice::from_ref(&observed.raw));
-    add_prerequisite(&mut message, &names.fence_record_name, RecordType::TXT, rrset);
+    let mut message = build_fence_template(names, observed, settings.ttl);
     // A server ignores records that are added beside a CNAME, and still reports success (RFC 2136
     // section 3.4.2.2).
     for name in [&names.service_name, &names.fence_record_name] {
         add_prerequisite(&mut message, name, RecordType::CNAME, &[]);
     }
-    // Delete the three old RRsets (RFC 2136 section 2.5.2), then add the new addresses (section
-    // 2.5.1).
-    message.add_authority(empty_record(&names.fence_record_name, RecordType::TXT, DNSClass::ANY));
+    // Delete the old addresses (RFC 2136 section 2.5.2), then add the new ones (section 2.5.1).
     message.add_authority(empty_record(&names.service_name, RecordType::A, DNSClass::ANY));
     message.add_authority(empty_record(&names.service_name, RecordType::AAAA, DNSClass::ANY));
     for addr in &settings.addrs {
@@ -187,11 +184,19 @@ pub(crate) fn build_update_template(
     message
 }
 
-/// Like `build_update_template`, but leaves the addresses alone.
-pub(crate) fn build_fence_template(names: &ValidatedNames, observed: &ObservedFence) -> Message {
+/// Like `build_update_template`, but leaves the addresses alone. Foreign values get `ttl`, because
+/// an RRset has only one (RFC 2181 section 5.2).
+pub(crate) fn build_fence_template(
+    names: &ValidatedNames,
+    observed: &ObservedFence,
+    ttl: u32,
+) -> Message {
     let (mut message, name) = (empty_update(&names.zone), &names.fence_record_name);
-    add_prerequisite(&mut message, name, RecordType::TXT, std::slice::from_ref(&observed.raw));
+    add_prerequisite(&mut message, name, RecordType::TXT, &observed.rrset);
     message.add_authority(empty_record(name, RecordType::TXT, DNSClass::ANY));
+    for record in observed.rrset.iter().filter(|record| is_foreign_value(&txt_value(record))) {
+        message.add_authority(Record::from_rdata(name.clone(), ttl, record.data.clone()));
+    }
     message
 }
 

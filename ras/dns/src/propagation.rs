@@ -97,7 +97,8 @@ async fn query_fence_and_addresses(
     for name in [&names.service_name, &names.fence_record_name] {
         reject_child_zone(&fence.authorities, &names.zone, name)?;
     }
-    let mut observed = extract_fence(&names.fence_record_name, &fence.records);
+    let mut observed =
+        extract_fence(&names.fence_record_name, &fence.records).map(|found| found.parsed);
     if observed.is_err() {
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let wildcard = query(server, &names.wildcard_probe_name, RecordType::TXT, deadline).await?;
@@ -105,7 +106,7 @@ async fn query_fence_and_addresses(
             observed = Ok(None);
         }
     }
-    let (fence, answers) = (observed?.map(|found| found.parsed), [v4.records, v6.records].concat());
+    let (fence, answers) = (observed?, [v4.records, v6.records].concat());
     Ok(ServedRecords::from_answers(&names.service_name, fence, answers))
 }
 

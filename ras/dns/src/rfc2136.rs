@@ -42,8 +42,8 @@ impl Rfc2136Updater {
             self.take_or_open_connection(deadline).await.map_err(ExchangeError::Failed)?;
         let observed = read_fence(&mut stream, names, deadline).await?;
         self.connection = Some(stream);
-        self.update_template = Some(build_update_template(settings, names, observed.as_ref()));
-        Ok(observed.map(|observed| observed.parsed))
+        self.update_template = Some(build_update_template(settings, names, &observed));
+        Ok(observed.parsed)
     }
 
     /// Makes the next `compare_and_swap` replace only the fence record.
@@ -51,12 +51,12 @@ impl Rfc2136Updater {
         &mut self,
         names: &ValidatedNames,
         deadline: Instant,
-    ) -> Result<Option<ObservedFence>, ExchangeError> {
+    ) -> Result<ObservedFence, ExchangeError> {
         let mut stream =
             self.take_or_open_connection(deadline).await.map_err(ExchangeError::Failed)?;
         let observed = read_fence(&mut stream, names, deadline).await?;
         self.connection = Some(stream);
-        self.update_template = observed.as_ref().map(|fence| build_fence_template(names, fence));
+        self.update_template = Some(build_fence_template(names, &observed, observed.ttl()));
         Ok(observed)
     }
 

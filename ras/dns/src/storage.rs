@@ -39,12 +39,13 @@ pub async fn test_storage(
     let (swap, fence) = match &mut zone {
         ZoneUpdater::Server(updater) => {
             let read = updater.read_fence_and_build_replacement(&names, deadline).await;
-            let Some(observed) = read.map_err(read_error)? else {
+            let observed = read.map_err(read_error)?;
+            let Some(fence) = observed.parsed.clone() else {
                 return Ok(StorageTestOutcome::NoFence);
             };
-            let settings = Settings { ttl: observed.raw.ttl, ..settings.clone() };
-            let renewed = FenceRecord { nonce, ..observed.parsed.clone() };
-            (updater.compare_and_swap(&settings, &names, &renewed, deadline).await, observed.parsed)
+            let settings = Settings { ttl: observed.ttl(), ..settings.clone() };
+            let renewed = FenceRecord { nonce, ..fence.clone() };
+            (updater.compare_and_swap(&settings, &names, &renewed, deadline).await, fence)
         }
         ZoneUpdater::Route53(updater) => {
             let read = updater.read_records(&names, deadline).await;

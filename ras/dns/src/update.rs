@@ -185,7 +185,7 @@ impl PreparedUpdate {
     ///
     /// Returns `Superseded` or `TermConflict` if the fence record forbids the write. Also fails if
     /// the primary refuses it or does not respond, or if every attempt loses a race. After
-    /// `OutcomeUnknown` it is safe to repeat the call.
+    /// `OutcomeUnknown` or `Route53Failure` it is safe to repeat the call.
     pub async fn write(
         &mut self,
         term: DnsTerm,
@@ -203,6 +203,7 @@ impl PreparedUpdate {
         let fence = FenceRecord { term, site: self.settings.site.clone(), nonce };
         let server = self.settings.primary.endpoint();
         let started = Instant::now();
+        let earlier_server_errors = self.route53_server_error_count();
         let mut in_doubt = false;
         let mut delay = INITIAL_READ_BACK_DELAY;
         for attempts in 1..=MAX_UPDATE_ATTEMPTS {
@@ -246,9 +247,19 @@ impl PreparedUpdate {
             }
         }
         match in_doubt {
+            true if self.route53_server_error_count() > earlier_server_errors => {
+                Err(DnsError::Route53Failure)
+            }
             true => Err(DnsError::OutcomeUnknown { server }),
             false if Instant::now() >= deadline => Err(DnsError::NoResponse { server }),
             false => Err(DnsError::Contended { attempts: MAX_UPDATE_ATTEMPTS }),
+        }
+    }
+
+    fn route53_server_error_count(&self) -> u64 {
+        match &self.updater {
+            ZoneUpdater::Server(_) => 0,
+            ZoneUpdater::Route53(updater) => updater.server_error_count,
         }
     }
 

@@ -263,6 +263,23 @@ async fn unparsable_fence_is_never_overwritten() {
     assert_eq!(handle.zone_records(), before);
 }
 
+#[tokio::test]
+async fn foreign_values_survive_updates() {
+    let name = dns_name("_ticket.www.demo.test.");
+    let records = [Record::from_rdata(name.clone(), 1, RData::TXT(txt_rdata("ops note")))];
+    let name_server =
+        EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &records).await.unwrap();
+    let server = name_server.handle().local_addr();
+    tokio::spawn(name_server.serve(std::future::pending()));
+    unsigned_update(server, 0, 1).apply(test_deadline()).await.unwrap();
+    unsigned_update(server, 1, 2).apply(test_deadline()).await.unwrap();
+    let stale = unsigned_update(server, 0, 1).apply(test_deadline()).await;
+    assert!(matches!(stale, Err(DnsError::Superseded { .. })), "{stale:?}");
+    assert_eq!(query_addresses(server).await, [site_address(1)]);
+    let values = query(server, &name, RecordType::TXT, test_deadline()).await.unwrap().txt_values();
+    assert!(values.len() == 2 && values.iter().any(|value| value == "ops note"), "{values:?}");
+}
+
 fn txt_rdata(text: &str) -> hickory_proto::rr::rdata::TXT {
     hickory_proto::rr::rdata::TXT::new(vec![text.into()])
 }

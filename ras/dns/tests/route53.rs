@@ -122,6 +122,8 @@ async fn lost_throttled_and_delayed_batches_preserve_fencing() {
     assert!(matches!(write_update_with_term(&old, 2).await, Err(DnsError::Superseded { .. })));
     aws.send_command(&format!("faults{}", " hold".repeat(99)));
     assert!(matches!(write_update_with_term(&old, 4).await, Err(DnsError::OutcomeUnknown { .. })));
+    aws.send_command(&format!("faults{}", " 503".repeat(99)));
+    assert_eq!(write_update_with_term(&old, 4).await.unwrap_err(), DnsError::Route53Failure);
 }
 
 #[tokio::test]
@@ -251,4 +253,20 @@ async fn storage_test_detects_unstored_update_and_undoes_no_later_write() {
     let fence = aws.send_command(GET_FENCE_COMMAND);
     aws.send_command("release");
     assert_eq!(aws.send_command(GET_FENCE_COMMAND), fence);
+}
+
+#[tokio::test]
+async fn foreign_values_survive_batches() {
+    if !has_programs(&FakeRoute53::REQUIRED_PROGRAMS) {
+        return;
+    }
+    let (mut aws, _dir) = start_fake_route53();
+    aws.send_command("put _ticket.www.demo.test. TXT \"<R&D>\"");
+    let [old, new] = [0, 1].map(|site| site_settings(hosted_zone(&aws), site));
+    write_update_with_term(&old, 1).await.unwrap();
+    write_update_with_term(&new, 2).await.unwrap();
+    assert_eq!(test_storage(&old, test_deadline()).await, Ok(StorageTestOutcome::Stored));
+    assert!(matches!(write_update_with_term(&old, 1).await, Err(DnsError::Superseded { .. })));
+    let values = aws.send_command(GET_FENCE_COMMAND);
+    assert!(values.starts_with("\"<R&D>\" \"v=1 term=2 "), "{values}");
 }

@@ -127,6 +127,7 @@ impl SigningClient {
 
     fn send(&self, zone: &HostedZone, request: &ApiRequest) -> Result<ApiResponse, ExchangeError> {
         match self.sign_and_send(zone, request) {
+            Ok((500..600, _)) => Ok(ApiResponse::ServerError),
             Ok((status, body)) => {
                 xml::parse_response(status, &body).ok_or(ExchangeError::ResponseLost)
             }

@@ -17,7 +17,9 @@ use self::https::ApiClient;
 use self::sign::ApiRequest;
 use self::xml::{ApiResponse, RecordSet};
 use crate::error::DnsError;
-use crate::fence::{CompareAndSwapOutcome, DnsTerm, FenceRecord, Nonce};
+use crate::fence::{
+    CompareAndSwapOutcome, DnsTerm, FenceRecord, Nonce, find_fence, is_foreign_value,
+};
 use crate::hosted_zone::HostedZone;
 use crate::limits::ROUTE53_RECORD_SETS_PER_PAGE;
 use crate::propagation::ServedRecords;
@@ -34,11 +36,18 @@ pub(crate) struct Route53Updater {
     /// next read returns different sets, it was a race, and this is cleared. Otherwise the next
     /// `compare_and_swap` returns the error.
     last_rejection: Option<DnsError>,
+    /// The number of batches that Route 53 has answered with a fault of its own.
+    pub(crate) server_error_count: u64,
 }
 
 impl Route53Updater {
     pub(crate) fn new(zone: HostedZone) -> Self {
-        Self { api: ApiClient::new(zone), last_read_sets: Vec::new(), last_rejection: None }
+        Self {
+            api: ApiClient::new(zone),
+            last_read_sets: Vec::new(),
+            last_rejection: None,
+            server_error_count: 0,
+        }
     }
 
     pub(crate) async fn read_records(
@@ -51,7 +60,7 @@ impl Route53Updater {
         let fence =
             self.fetch_record_set(&names.fence_record_name.to_ascii(), "TXT", deadline).await?;
         let record =
-            fence.as_ref().map(parse_fence_record).transpose().map_err(ExchangeError::Failed)?;
+            fence.as_ref().map_or(Ok(None), parse_fence_record).map_err(ExchangeError::Failed)?;
 
         let name = names.service_name.to_ascii();
         let foreign_record_error = |description| {
@@ -98,7 +107,11 @@ impl Route53Updater {
                 self.submit_batch(
                     xml::encode_change_batch(
                         &self.last_read_sets,
-                        &desired_record_sets(settings, names, fence),
+                        &desired_record_sets(
+                            settings,
+                            names,
+                            txt_values(&self.last_read_sets, fence),
+                        ),
                     ),
                     deadline,
                 )
@@ -116,7 +129,7 @@ impl Route53Updater {
         let Some(old) = self.last_read_sets.iter().find(|set| set.record_type == "TXT") else {
             return Ok(CompareAndSwapOutcome::RaceLost);
         };
-        let new = RecordSet { values: vec![format!("\"{fence}\"")], ..old.clone() };
+        let new = RecordSet { values: txt_values(&self.last_read_sets, fence), ..old.clone() };
         let batch = xml::encode_change_batch(std::slice::from_ref(old), &[new]);
         self.submit_batch(batch, deadline).await
     }
@@ -138,8 +151,8 @@ impl Route53Updater {
         deadline: Instant,
     ) -> Result<CompareAndSwapOutcome, DnsError> {
         let (site, nonce) = (settings.site.clone(), Nonce::random()?);
-        let mut delete =
-            desired_record_sets(settings, names, &FenceRecord { term: DnsTerm(0), site, nonce });
+        let stale = FenceRecord { term: DnsTerm(0), site, nonce };
+        let mut delete = desired_record_sets(settings, names, txt_values(&[], &stale));
         for set in self.last_read_sets.iter().filter(|set| set.record_type != "TXT") {
             delete.retain(|other| other.record_type != set.record_type);
             delete.push(set.clone());
@@ -176,6 +189,10 @@ impl Route53Updater {
         };
         match self.api.send_with_retry(request, deadline).await {
             Ok(ApiResponse::ChangeAccepted) => Ok(CompareAndSwapOutcome::Written),
+            Ok(ApiResponse::ServerError) => {
+                self.server_error_count += 1;
+                Ok(CompareAndSwapOutcome::ResponseLost)
+            }
             Ok(_) | Err(ExchangeError::ResponseLost) => Ok(CompareAndSwapOutcome::ResponseLost),
             Err(ExchangeError::Failed(error)) => match &error {
                 DnsError::Route53 { code, .. } if code == "InvalidChangeBatch" => {
@@ -222,27 +239,32 @@ impl Route53Updater {
     }
 }
 
-fn parse_fence_record(set: &RecordSet) -> Result<FenceRecord, DnsError> {
-    let unreadable = |reason: String| DnsError::FenceUnreadable { name: set.name.clone(), reason };
-    let ([value], true) = (set.values.as_slice(), set.has_plain_values_only) else {
-        return Err(unreadable(
-            "expected a single TXT value without alias or routing policy".into(),
-        ));
-    };
-    value.trim_matches('"').parse().map_err(|reason| unreadable(format!("{reason}: {value:?}")))
+fn parse_fence_record(set: &RecordSet) -> Result<Option<FenceRecord>, DnsError> {
+    if !set.has_plain_values_only {
+        let reason = "expected TXT values without alias or routing policy".into();
+        return Err(DnsError::FenceUnreadable { name: set.name.clone(), reason });
+    }
+    find_fence(&set.name, set.values.iter().map(|value| value.trim_matches('"')))
+}
+
+/// Returns the foreign TXT values of `old_sets`, followed by `fence`.
+fn txt_values(old_sets: &[RecordSet], fence: &FenceRecord) -> Vec<String> {
+    let old = old_sets.iter().filter(|set| set.record_type == "TXT").flat_map(|set| &set.values);
+    let foreign = old.filter(|value| is_foreign_value(value.trim_matches('"')));
+    foreign.cloned().chain([format!("\"{fence}\"")]).collect()
 }
 
 fn desired_record_sets(
     settings: &Settings,
     names: &ValidatedNames,
-    fence: &FenceRecord,
+    fence_values: Vec<String>,
 ) -> Vec<RecordSet> {
     let addresses: BTreeSet<_> = settings.addrs.iter().collect();
     let addresses_of_family = |is_ipv4| {
         addresses.iter().filter(|ip| ip.is_ipv4() == is_ipv4).map(ToString::to_string).collect()
     };
     let sets = [
-        (&names.fence_record_name, "TXT", vec![format!("\"{fence}\"")]),
+        (&names.fence_record_name, "TXT", fence_values),
         (&names.service_name, "A", addresses_of_family(true)),
         (&names.service_name, "AAAA", addresses_of_family(false)),
     ];

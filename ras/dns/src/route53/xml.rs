@@ -24,6 +24,8 @@ pub(super) enum ApiResponse {
         next_page_first_name: Option<String>,
     },
     ChangeAccepted,
+    /// Route 53 reports a fault of its own. The request may have taken effect.
+    ServerError,
     /// The request had no effect.
     Refused {
         code: String,
@@ -44,8 +46,9 @@ pub(super) fn encode_change_batch(delete: &[RecordSet], create: &[RecordSet]) ->
                 "<Change><Action>{action}</Action><ResourceRecordSet><Name>{name}</Name>\
                  <Type>{record_type}</Type><TTL>{ttl}</TTL><ResourceRecords>"
             );
-            // Values are addresses and fence records, which need no escaping.
             for value in values {
+                // A foreign TXT value can contain markup.
+                let value = value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
                 let _ = write!(out, "<ResourceRecord><Value>{value}</Value></ResourceRecord>");
             }
             out.push_str("</ResourceRecords></ResourceRecordSet></Change>");

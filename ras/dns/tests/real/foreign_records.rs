@@ -56,6 +56,22 @@ async fn wildcards_hinder_neither_test_nor_update() {
     }
 }
 
+/// The stale prerequisite has no nonce, so the server must reject a subset of the RRset.
+#[tokio::test]
+async fn update_that_has_read_only_a_foreign_value_loses_to_a_newer_term() {
+    let records = &[["_ticket.www.demo.test", "TXT", "\"note\""]];
+    for kind in ServerKind::ALL {
+        let options = ServerOptions { records, ..ServerOptions::default() };
+        let Some(server) = NameServerProcess::start_with(kind, options).await else { continue };
+        let mut stale = PreparedUpdate::new(server.site_settings(0)).unwrap();
+        assert_eq!(stale.connect_and_read_fence(test_deadline()).await, Ok(None), "{kind:?}");
+        server.signed_update(1, 2).apply(test_deadline()).await.unwrap();
+        let error = stale.write(DnsTerm(1), test_deadline()).await.unwrap_err();
+        assert!(error.is_superseded(), "{kind:?}: {error}");
+        assert_eq!(query_addresses(server.addr).await, [site_address(1)], "{kind:?}");
+    }
+}
+
 #[tokio::test]
 async fn fence_of_an_earlier_cluster_fails_the_test_and_is_named() {
     let Some(server) = NameServerProcess::start(ServerKind::Bind).await else { return };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::DnsConfig;
 use tierce_dns::limits::ROUTE53_PROPAGATION_DELAY;
-use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, ResponseCode, ServedRecords};
+use tierce_dns::{DnsEndpoint, DnsError, DnsTerm, ServedRecords};
 use tierce_remedy::{Diagnose, Remedy, Tierce, remedy};
 use tierce_ticket::ids::Term;
 use tierce_ticket::report::Fault;
@@ -413,14 +413,12 @@ impl TicketNames {
     }
 
     /// Returns a finding if a move needs an update that the name server fails to store. Only the
-    /// holder can see that, because a standby's test stores nothing. Errors other than SERVFAIL may
-    /// stem from this site's link or key, which a move would cure.
+    /// holder can see that, because a standby's test stores nothing. Other errors may stem from
+    /// this site's link or key, which a move would cure.
     fn server_failure_finding(&self) -> Option<Finding> {
         self.names.iter().find_map(|state| {
             let error = state.reported_error()?;
-            let DnsError::Refused { server, code: ResponseCode::ServFail } = error else {
-                return None;
-            };
+            let server = error.failing_server()?;
             let has_site_addresses = matches!(
                 state.spec.writer,
                 NameWriter::Agent { has_only_service_addresses: false }

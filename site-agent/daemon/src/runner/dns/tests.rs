@@ -174,6 +174,7 @@ fn only_a_server_failure_blocks_a_move_from_the_holder() {
     let server = "192.0.2.53:53".parse().unwrap();
     for (error, expected) in [
         (DnsError::Refused { server, code: ResponseCode::ServFail }, Some(Cause::NameNotWritten)),
+        (DnsError::Route53Failure, Some(Cause::NameNotWritten)),
         (DnsError::NotPermitted { server, name: String::new(), code: ResponseCode::Refused }, None),
         (DnsError::NoResponse { server: DnsEndpoint::Server(server) }, None),
     ] {

@@ -9,7 +9,8 @@
 //! The kernel would allow a second session with the same peer, and that one would take the packets
 //! of the first. So testing the settings beside a running agent would take the service's route
 //! down. To prevent this among Tierce's processes, each session binds an abstract Unix socket name
-//! that contains the peer's address (`acquire_peer_lock`).
+//! that contains the peer's address (`acquire_peer_lock`). If another program listens for BFD, the
+//! session first waits until that program has no session with the peer ([`crate::conflict`]).
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -28,8 +29,9 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep_until;
 
 use crate::config::BfdConfig;
+use crate::conflict::PeerObserver;
 use crate::error::{Anomaly, BfdError};
-use crate::limits::{MAX_BIND_ATTEMPTS, MAX_PACKET_BYTES, SOURCE_PORTS};
+use crate::limits::{MAX_BIND_ATTEMPTS, MAX_PACKET_BYTES, MIN_INTERVAL_UNTIL_UP, SOURCE_PORTS};
 use crate::packet::{ControlPacket, SessionState};
 use crate::session::{BfdSession, SessionInput, SessionStatus};
 
@@ -143,7 +145,38 @@ struct SessionDriver {
 }
 
 impl SessionDriver {
+    /// Returns false if the session is terminated first. The peer then gets no packet at all.
+    async fn wait_for_other_program(&self, observer: PeerObserver) -> bool {
+        let status_tx = &self.status_tx;
+        let report_conflict = || {
+            if status_tx.borrow().anomalies.is_empty() {
+                status_tx.send_modify(|status| status.anomalies.push(Anomaly::SessionInUse));
+            }
+        };
+        // The clone leaves other requests unseen, so that `run` applies them later.
+        let mut desired_state = self.desired_state.clone();
+        tokio::select! {
+            () = observer.wait_until_free(report_conflict) => {}
+            _ = desired_state.wait_for(|state| *state == DesiredState::Terminated) => return false,
+        }
+        true
+    }
+
     async fn run(mut self) {
+        if let Some(observer) = self.sockets.observer.take() {
+            if !self.wait_for_other_program(observer).await {
+                return;
+            }
+            // This fails only while the route to the peer is missing.
+            while self.sockets.receiver.connect(SocketAddr::new(self.peer, 0)).await.is_err() {
+                if self.desired_state.has_changed().is_err()
+                    || *self.desired_state.borrow() == DesiredState::Terminated
+                {
+                    return;
+                }
+                sleep_until((Instant::now() + MIN_INTERVAL_UNTIL_UP).into()).await;
+            }
+        }
         let mut buffer = [0; MAX_PACKET_BYTES];
         loop {
             self.transmit_and_publish_status();
@@ -219,6 +252,8 @@ impl SessionDriver {
 /// Two sockets are needed, because RFC 5881 requires a source port other than the well-known one.
 struct SessionSockets {
     receiver: UdpSocket,
+    /// Present if another program may have a session with the peer.
+    observer: Option<PeerObserver>,
     sender: Socket,
     local_ip: IpAddr,
     peer: SocketAddr,
@@ -236,23 +271,29 @@ impl SessionSockets {
         let peer = SocketAddr::new(config.peer, port);
         let socket_error =
             |error: io::Error| BfdError::Socket { local, peer, reason: error.to_string() };
-        let receiver = match open_receiver(local, config.peer) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                return Err(BfdError::PortInUse { addr: local });
-            }
-            other => other.map_err(socket_error)?,
-        };
-        // If no local address is configured, the kernel chose one when the receiver was connected.
-        // The sender must use the same address.
-        let source = receiver.local_addr().map_err(socket_error)?.ip();
+        let source = select_source(config.local_addr, peer).map_err(socket_error)?;
         let peer_lock = match acquire_peer_lock(source, peer) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 return Err(BfdError::DuplicateSession { peer: config.peer });
             }
             other => other.map_err(socket_error)?,
         };
+        let observer = match PeerObserver::open_if_needed(source, peer) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                return Err(BfdError::PortInUse { addr: local });
+            }
+            other => other.map_err(socket_error)?,
+        };
+        // While it is connected to its own address, the receiver takes none of the peer's packets.
+        let remote = if observer.is_some() { source } else { config.peer };
+        let receiver = match open_receiver(SocketAddr::new(source, port), remote) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                return Err(BfdError::PortInUse { addr: local });
+            }
+            other => other.map_err(socket_error)?,
+        };
         let sender = open_sender(source, peer, seed).map_err(socket_error)?;
-        Ok(Self { receiver, sender, local_ip: source, peer, _peer_lock: peer_lock })
+        Ok(Self { receiver, observer, sender, local_ip: source, peer, _peer_lock: peer_lock })
     }
 
     /// Returns a datagram's length and its remaining TTL.
@@ -293,6 +334,20 @@ impl SessionSockets {
         let retry_anomaly = anomaly_from_send_result(self.sender.send(&octets));
         retry_anomaly.or(refused.then_some(Anomaly::PeerNotListening))
     }
+}
+
+/// Returns the `configured` source address, or else the kernel's choice for `peer`.
+///
+/// # Errors
+///
+/// Fails if the kernel has to choose, and has no route to `peer`.
+pub fn select_source(configured: Option<IpAddr>, peer: SocketAddr) -> io::Result<IpAddr> {
+    if let Some(source) = configured.filter(|ip| !ip.is_unspecified()) {
+        return Ok(source);
+    }
+    let socket = new_udp_socket(peer)?;
+    socket.connect(&peer.into())?;
+    Ok(std::net::UdpSocket::from(socket).local_addr()?.ip())
 }
 
 /// Binds an abstract Unix socket name as a lock, and fails with `AddrInUse` if another session

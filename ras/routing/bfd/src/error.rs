@@ -50,6 +50,8 @@ pub enum Anomaly {
     UnknownDiscriminator,
     /// The peer's host has returned ICMP "port unreachable".
     PeerNotListening,
+    /// The peer has a session up with another program at our address, so ours waits.
+    SessionInUse,
     SendFailed {
         reason: String,
     },
@@ -82,6 +84,11 @@ impl fmt::Display for Anomaly {
             Self::PeerNotListening => f.write_str(
                 "the peer is not listening for BFD; the session stays down, and only the hold \
                  timer detects a dead site; turn BFD on for this neighbour on the peer",
+            ),
+            Self::SessionInUse => f.write_str(
+                "another program on this host has the BFD session with the router; Tierce sends no \
+                 BFD, so the router may notice a silent agent only after the hold time; set \
+                 another `source` address, or leave `bfd` out (see `ss -lunp`)",
             ),
             Self::SendFailed { reason } => write!(
                 f,

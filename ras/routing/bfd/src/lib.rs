@@ -9,6 +9,7 @@
 //! - [`session`]: the state machine and its timers, without I/O or a clock.
 //! - [`config`]: settings, and the detection time that they give ([`BfdConfig::detection_time`]).
 //! - [`driver`]: a session's sockets and its task.
+//! - [`conflict`], [`socket_table`]: detect the sessions of other programs on this host.
 //!
 //! This crate supports single-hop (RFC 5881, port 3784) and multi-hop (RFC 5883, port 4784)
 //! sessions. It does not use echo mode, demand mode or authentication. If a peer asks for one of
@@ -27,11 +28,13 @@
 #![forbid(unsafe_code)]
 
 pub mod config;
+pub mod conflict;
 pub mod driver;
 pub mod error;
 pub mod limits;
 pub mod packet;
 pub mod session;
+pub mod socket_table;
 
 pub use config::{BfdConfig, HopMode};
 pub use driver::BfdSessionHandle;

@@ -30,3 +30,14 @@ pub const MAX_BIND_ATTEMPTS: u16 = 16;
 
 /// Bounds the memory that a misbehaving peer can consume.
 pub const MAX_RECORDED_ANOMALIES: usize = 16;
+
+/// A peer that is silent for this long has no session with another program on this host. Usual
+/// intervals are at most a second.
+pub const CONFLICT_LISTEN_TIME: Duration = Duration::from_secs(2);
+
+/// How long a session stays reserved for another program that has lost it. A restarted BIRD
+/// connects after 5 s.
+pub const MAX_CONFLICT_HOLD_DOWN: Duration = Duration::from_secs(30);
+
+/// Bounds the search for another BFD listener, which blocks the other sessions of its thread.
+pub const MAX_SEARCHED_SOCKETS: usize = 2000;

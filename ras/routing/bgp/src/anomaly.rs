@@ -188,6 +188,11 @@ impl fmt::Display for Anomaly {
                     suggest_remedy(reason)
                 )
             }
+            Self::BfdDown { anomalies }
+                if anomalies.contains(&tierce_bfd::Anomaly::SessionInUse) =>
+            {
+                write!(f, "{}", tierce_bfd::Anomaly::SessionInUse)
+            }
             Self::BfdDown { anomalies } => {
                 f.write_str(
                     "BFD does not come up; a silent site is noticed after the hold time only; turn \
@@ -261,6 +266,10 @@ pub fn suggest_remedy(reason: &DownReason) -> &'static str {
             }
             _ => "check the router's log and version",
         },
+        DownReason::SessionInUse => {
+            "find it with `ss -tnp | grep :179`; then set another `source` address, or announce \
+             through that routing daemon with [ticket.router]"
+        }
         DownReason::ConnectionLost => {
             "add this host as a neighbour on the router, with this source address; if it is one, \
              check whether another program on this host has the session"

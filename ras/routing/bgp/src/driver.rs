@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ipnet::IpNet;
+use tierce_bfd::conflict::HoldDown;
 use tierce_bfd::{BfdConfig, DiagnosticCode, SessionState};
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
@@ -21,6 +22,7 @@ use tokio::time::sleep_until;
 
 use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
+use crate::conflict::is_session_in_use;
 use crate::connection::{BgpConnection, ConnectionEvent};
 use crate::error::BgpError;
 use crate::limits::{BFD_DOWN_GRACE, COMMAND_QUEUE_CAPACITY, MAX_RECORDED_ANOMALIES};
@@ -93,7 +95,8 @@ enum SpeakerCommand {
     Shutdown { text: String },
 }
 
-type ConnectFuture = Pin<Box<dyn Future<Output = std::io::Result<BgpConnection>> + Send>>;
+/// A step of a connection attempt: first the check for a conflict, then the connection.
+type ConnectFuture = Pin<Box<dyn Future<Output = DriverEvent> + Send>>;
 
 impl Speaker {
     /// Starts a speaker on the current runtime. It connects at once, and keeps retrying.
@@ -126,6 +129,7 @@ impl Speaker {
             status_tx,
             connection: None,
             pending_connect: None,
+            hold_down: HoldDown::default(),
             bfd: None,
         };
         let task = tokio::spawn(driver.run()).abort_handle();
@@ -291,6 +295,7 @@ struct SpeakerDriver {
     status_tx: watch::Sender<SpeakerStatus>,
     connection: Option<BgpConnection>,
     pending_connect: Option<ConnectFuture>,
+    hold_down: HoldDown,
     bfd: Option<BfdMonitor>,
 }
 
@@ -321,6 +326,7 @@ impl BfdMonitor {
 
 enum DriverEvent {
     Command(Option<SpeakerCommand>),
+    ConflictChecked { is_in_use: bool },
     ConnectFinished(std::io::Result<BgpConnection>),
     Connection(ConnectionEvent),
     BfdChanged { is_path_lost: bool },
@@ -345,6 +351,7 @@ impl SpeakerDriver {
                 }
                 DriverEvent::Command(None) => return self.shutdown("").await,
                 DriverEvent::Command(Some(command)) => self.handle_command(now, &command),
+                DriverEvent::ConflictChecked { is_in_use } => self.connect_if_free(now, is_in_use),
                 DriverEvent::ConnectFinished(outcome) => {
                     self.pending_connect = None;
                     let outcome = outcome.and_then(|connection| {
@@ -382,6 +389,21 @@ impl SpeakerDriver {
                 DriverEvent::TimerDue => self.speaker.handle_input(now, SpeakerInput::Tick),
             }
         }
+    }
+
+    fn connect_if_free(&mut self, now: Instant, is_in_use: bool) {
+        if self.hold_down.observe(now, is_in_use) {
+            self.pending_connect = None;
+            self.bfd = None;
+            self.speaker.handle_input(now, SpeakerInput::SessionInUse);
+            return;
+        }
+        // BFD starts first, because a router in strict mode accepts BGP only when BFD is up.
+        let anomaly = self.ensure_bfd_started(None);
+        self.publish_status(None, None, anomaly.into_iter().collect());
+        let connect = BgpConnection::connect(SpeakerConfig::clone(&self.config));
+        self.pending_connect =
+            Some(Box::pin(async move { DriverEvent::ConnectFinished(connect.await) }));
     }
 
     async fn apply_newest_settings(&mut self, may_interrupt: bool) {
@@ -479,7 +501,7 @@ impl SpeakerDriver {
         };
         tokio::select! {
             command = self.commands.recv() => DriverEvent::Command(command),
-            outcome = connected => DriverEvent::ConnectFinished(outcome),
+            event = connected => event,
             connection_event = connection_event => DriverEvent::Connection(connection_event),
             is_path_lost = bfd_change => DriverEvent::BfdChanged { is_path_lost },
             Ok(()) = self.handle_configs.changed() => DriverEvent::HandlesChanged,
@@ -523,9 +545,10 @@ impl SpeakerDriver {
         while let Some(effect) = self.speaker.poll_effect() {
             match effect {
                 SpeakerEffect::Connect => {
-                    anomalies.extend(self.ensure_bfd_started(None));
-                    self.pending_connect =
-                        Some(Box::pin(BgpConnection::connect(SpeakerConfig::clone(&self.config))));
+                    let check = is_session_in_use(Arc::clone(&self.config));
+                    self.pending_connect = Some(Box::pin(async move {
+                        DriverEvent::ConflictChecked { is_in_use: check.await }
+                    }));
                 }
                 SpeakerEffect::Send(octets) => {
                     let is_queued = self

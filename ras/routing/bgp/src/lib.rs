@@ -29,6 +29,7 @@
 
 pub mod anomaly;
 pub mod config;
+mod conflict;
 pub mod connection;
 pub mod driver;
 pub mod error;

@@ -64,3 +64,6 @@ pub const PREFLIGHT_BFD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running speaker's BGP session may be up without BFD before that is reported. Some
 /// routers delay BFD after a session has come up.
 pub const BFD_DOWN_GRACE: Duration = Duration::from_secs(30);
+
+/// How long the search for another process's session may delay a connection attempt.
+pub const CONFLICT_SEARCH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -105,9 +105,9 @@ impl SpeakerHandle {
 
 fn is_permanent_failure(reason: &DownReason) -> bool {
     match reason {
-        DownReason::RefusedLocally(_) | DownReason::ConnectFailed(ErrorKind::ConnectionRefused) => {
-            true
-        }
+        DownReason::RefusedLocally(_)
+        | DownReason::SessionInUse
+        | DownReason::ConnectFailed(ErrorKind::ConnectionRefused) => true,
         // A collision is temporary: the router may still hold a connection that has just closed.
         DownReason::NotificationReceived(notification) => {
             (notification.code, notification.subcode) != Notification::CONNECTION_COLLISION

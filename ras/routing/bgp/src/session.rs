@@ -73,6 +73,8 @@ pub struct NegotiatedParams {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DownReason {
     ConnectFailed(ErrorKind),
+    /// Another process has a session between the same addresses, or has only just lost it.
+    SessionInUse,
     ConnectionLost,
     HoldTimerExpired,
     /// We found the peer's message or settings unacceptable, and sent it this NOTIFICATION.
@@ -92,6 +94,7 @@ impl fmt::Display for DownReason {
             Self::ConnectFailed(ErrorKind::ConnectionRefused) => f.write_str("connection refused"),
             Self::ConnectFailed(ErrorKind::TimedOut) => f.write_str("no answer"),
             Self::ConnectFailed(kind) => write!(f, "no connection: {kind}"),
+            Self::SessionInUse => f.write_str("another program on this host has the BGP session"),
             Self::ConnectionLost => f.write_str("connection lost"),
             Self::HoldTimerExpired => f.write_str("hold timer expired"),
             Self::RefusedLocally(reason) => write!(f, "refused by us: {reason}"),

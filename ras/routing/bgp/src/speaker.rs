@@ -67,6 +67,8 @@ pub enum SpeakerInput<'a> {
     /// The connection's own address, which is the default next hop. It precedes `Connected`.
     LocalAddress(IpAddr),
     ConnectFailed(ErrorKind),
+    /// The driver has not connected, because another process has the session.
+    SessionInUse,
     ConnectionClosed,
     /// The peer has stopped reading from the connection.
     SendStalled,
@@ -190,14 +192,10 @@ impl Speaker {
                 self.state = SpeakerState::OpenSent;
             }
             SpeakerInput::Connected => self.pending_effects.push_back(SpeakerEffect::Close),
-            SpeakerInput::ConnectFailed(reason) => {
-                if self.state == SpeakerState::Connect {
-                    self.state = SpeakerState::Idle;
-                    self.pending_effects
-                        .push_back(SpeakerEffect::Down(DownReason::ConnectFailed(reason)));
-                    self.schedule_reconnect(now);
-                }
+            SpeakerInput::ConnectFailed(kind) => {
+                self.fail_attempt(now, DownReason::ConnectFailed(kind));
             }
+            SpeakerInput::SessionInUse => self.fail_attempt(now, DownReason::SessionInUse),
             SpeakerInput::ConnectionClosed => self.with_session(BgpSession::handle_connection_lost),
             SpeakerInput::SendStalled => self.with_session(BgpSession::handle_send_stalled),
             SpeakerInput::Received(octets) => {
@@ -363,6 +361,14 @@ impl Speaker {
         self.reconnect_at = None;
         self.state = SpeakerState::Connect;
         self.pending_effects.push_back(SpeakerEffect::Connect);
+    }
+
+    fn fail_attempt(&mut self, now: Instant, reason: DownReason) {
+        if self.state == SpeakerState::Connect {
+            self.state = SpeakerState::Idle;
+            self.pending_effects.push_back(SpeakerEffect::Down(reason));
+            self.schedule_reconnect(now);
+        }
     }
 
     fn schedule_reconnect(&mut self, now: Instant) {

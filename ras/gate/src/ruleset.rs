@@ -15,8 +15,12 @@
 //! out, although the source address is shut.
 //!
 //! The chain `prerouting` runs before connection tracking and address translation, and
-//! `postrouting` after them. So a translated flow is gated by the address on the wire. Both skip
-//! the addresses in `forwarded`, which only `input` and `output` gate.
+//! `postrouting` after them. So a translated flow is gated by the address on the wire.
+//!
+//! For the addresses in `forwarded`, `prerouting` leaves the decision to `input`, and `postrouting`
+//! jumps to the chain `forwarding`. That chain accepts a packet unless NAT gave it that source
+//! address. It is empty until an address needs it, because its rules turn connection tracking on.
+//! An empty chain accepts nothing, so the packet returns and is dropped.
 //!
 //! Attribute numbers are those of `linux/netfilter/nf_tables.h`.
 
@@ -30,8 +34,10 @@ use std::time::Duration;
 pub(crate) const TABLE_NAME: &str = "tierce";
 pub(crate) const SELF_TEST_SET_NAME: &str = "probe";
 /// An empty set, whose name has the version of the rules. It tells a later process whether it may
-/// adopt the table.
+/// adopt the table. A new version shuts the addresses of a holder that upgrades.
 pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout3";
+const FORWARDING_CHAIN_NAME: &str = "forwarding";
+pub(crate) const FORWARDING_RULE_COUNT: usize = 3;
 
 const NFTABLES_SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
@@ -149,13 +155,17 @@ impl<'a> NftBatch<'a> {
         self.builder.put_str(1, TABLE_NAME);
     }
 
+    fn flush_rules(&mut self, table: TableFamily) {
+        self.start_operation(NftOperation::DelRule, 0, table);
+        self.builder.put_str(1, TABLE_NAME);
+    }
+
     /// Creates the table with its sets, chains and rules. If the table exists, its rules are
     /// replaced, and the elements of its sets are kept.
     pub(crate) fn create_table(&mut self, table: TableFamily) {
         self.start_operation(NftOperation::NewTable, NLM_F_CREATE, table);
         self.builder.put_str(1, TABLE_NAME);
-        self.start_operation(NftOperation::DelRule, 0, table);
-        self.builder.put_str(1, TABLE_NAME);
+        self.flush_rules(table);
         let families: &[bool] = if table == TableFamily::Inet { &[false, true] } else { &[false] };
         let mut id = 0;
         for v6 in families {
@@ -173,6 +183,7 @@ impl<'a> NftBatch<'a> {
         }
         if table == TableFamily::Inet {
             self.add_set(table, SELF_TEST_SET_NAME, id + 1, false, true);
+            self.start_chain(table, FORWARDING_CHAIN_NAME);
         }
         for ChainSpec { name, hook, priority, matched_field, actions } in chain_specs(table) {
             self.add_chain(table, name, *hook, *priority);
@@ -200,16 +211,55 @@ impl<'a> NftBatch<'a> {
         }
     }
 
-    fn add_chain(&mut self, table: TableFamily, name: &str, hook: u32, priority: i32) {
+    fn start_chain(&mut self, table: TableFamily, name: &str) {
         self.start_operation(NftOperation::NewChain, NLM_F_CREATE, table);
         self.builder.put_str(1, TABLE_NAME);
         self.builder.put_str(3, name);
+    }
+
+    fn add_chain(&mut self, table: TableFamily, name: &str, hook: u32, priority: i32) {
+        self.start_chain(table, name);
         self.builder.put_nested(4, |out| {
             out.put_be32(1, hook);
             out.put_attr(2, &priority.to_be_bytes());
         });
         self.builder.put_be32(5, 1); // policy accept: only the rules drop packets
         self.builder.put_str(7, "filter");
+    }
+
+    fn append_rule(
+        &mut self,
+        table: TableFamily,
+        chain: &str,
+        fill: impl FnOnce(&mut MessageBuilder),
+    ) {
+        self.start_operation(NftOperation::NewRule, NLM_F_CREATE | 0x800, table); // 0x800: append
+        self.builder.put_str(1, TABLE_NAME);
+        self.builder.put_str(2, chain);
+        self.builder.put_nested(4, fill);
+    }
+
+    /// Replaces the other rules too, because an adopted table may lack the chain and the jumps.
+    /// The batch fails with `ENOENT` if the table is missing, or if the kernel lacks `nft_ct`.
+    pub(crate) fn replace_forwarding_rules(&mut self) {
+        let table = TableFamily::Inet;
+        // A missing table needs a repair, which also restores the elements.
+        self.flush_rules(table);
+        self.create_table(table);
+        // Only these pairs rewrite the source. The holder's replies to a masqueraded container
+        // have `IPS_SRC_NAT` too, and must pass.
+        for (direction, status) in
+            [(IP_CT_DIR_ORIGINAL, IPS_SRC_NAT), (IP_CT_DIR_REPLY, IPS_DST_NAT)]
+        {
+            self.append_rule(table, FORWARDING_CHAIN_NAME, |out| {
+                put_conntrack_load(out, NFT_CT_DIRECTION);
+                put_comparison(out, NFT_CMP_EQ, &[direction]);
+                put_conntrack_load(out, NFT_CT_STATUS);
+                put_flag_test(out, status.to_ne_bytes());
+                put_counted_verdict(out, 0);
+            });
+        }
+        self.append_rule(table, FORWARDING_CHAIN_NAME, |out| put_counted_verdict(out, 1));
     }
 
     /// Appends a rule for one IP family. The rule applies `action` if the address in `field` is not
@@ -222,19 +272,18 @@ impl<'a> NftBatch<'a> {
         field: AddressField,
         action: RuleAction,
     ) {
-        self.start_operation(NftOperation::NewRule, NLM_F_CREATE | 0x800, table); // 0x800: append
-        self.builder.put_str(1, TABLE_NAME);
-        self.builder.put_str(2, chain);
-        self.builder.put_nested(4, |out| {
+        self.append_rule(table, chain, |out| {
             if table == TableFamily::Inet {
                 put_meta_load(out, 15); // nfproto
-                put_comparison(out, NFT_CMP_EQ, if v6 { 10 } else { 2 });
+                put_comparison(out, NFT_CMP_EQ, &[if v6 { 10 } else { 2 }]);
             }
             let (offset, len) = address_offset_and_len(table, v6, field);
             put_payload_load(out, NFT_PAYLOAD_NETWORK_HEADER, offset, len);
             let match_set = match action {
                 RuleAction::Drop => guarded_set_name(v6),
-                RuleAction::AcceptForwarded => forwarded_set_name(v6),
+                RuleAction::AcceptForwarded | RuleAction::JumpToForwarding => {
+                    forwarded_set_name(v6)
+                }
                 _ => refused_set_name(v6),
             };
             for (set, inverted) in [(match_set, 0), (open_set_name(v6), 1)] {
@@ -338,10 +387,24 @@ const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
 const NFT_CMP_EQ: u32 = 0;
 const NFT_CMP_NEQ: u32 = 1;
+const NFT_JUMP: i32 = -3;
+const NFT_CT_DIRECTION: u32 = 1;
+const NFT_CT_STATUS: u32 = 2;
+const IP_CT_DIR_ORIGINAL: u8 = 0;
+const IP_CT_DIR_REPLY: u8 = 1;
+const IPS_SRC_NAT: u32 = 1 << 4;
+const IPS_DST_NAT: u32 = 1 << 5;
 pub(crate) const IPPROTO_TCP: u8 = 6;
 
 fn put_meta_load(out: &mut MessageBuilder, key: u32) {
     put_expression(out, "meta", |out| {
+        out.put_be32(1, 1);
+        out.put_be32(2, key);
+    });
+}
+
+fn put_conntrack_load(out: &mut MessageBuilder, key: u32) {
+    put_expression(out, "ct", |out| {
         out.put_be32(1, 1);
         out.put_be32(2, key);
     });
@@ -356,19 +419,34 @@ fn put_payload_load(out: &mut MessageBuilder, header: u32, offset: u32, len: u32
     });
 }
 
-fn put_comparison(out: &mut MessageBuilder, operator: u32, value: u8) {
+fn put_comparison(out: &mut MessageBuilder, operator: u32, value: &[u8]) {
     put_expression(out, "cmp", |out| {
         out.put_be32(1, 1);
         out.put_be32(2, operator);
-        out.put_nested(3, |out| out.put_attr(1, &[value]));
+        out.put_nested(3, |out| out.put_attr(1, value));
     });
+}
+
+fn put_flag_test<const N: usize>(out: &mut MessageBuilder, mask: [u8; N]) {
+    put_expression(out, "bitwise", |out| {
+        out.put_be32(1, 1);
+        out.put_be32(2, 1);
+        out.put_be32(3, N as u32);
+        out.put_nested(4, |out| out.put_attr(1, &mask));
+        out.put_nested(5, |out| out.put_attr(1, &[0; N]));
+    });
+    put_comparison(out, NFT_CMP_NEQ, &[0; N]);
 }
 
 fn put_counted_verdict(out: &mut MessageBuilder, code: u32) {
     put_expression(out, "counter", |_| {});
+    put_verdict(out, |out| out.put_be32(1, code));
+}
+
+fn put_verdict(out: &mut MessageBuilder, fill: impl FnOnce(&mut MessageBuilder)) {
     put_expression(out, "immediate", |out| {
         out.put_be32(1, 0); // NFT_REG_VERDICT
-        out.put_nested(2, |out| out.put_nested(2, |out| out.put_be32(1, code)));
+        out.put_nested(2, |out| out.put_nested(2, fill));
     });
 }
 
@@ -377,6 +455,7 @@ fn put_counted_verdict(out: &mut MessageBuilder, code: u32) {
 enum RuleAction {
     Drop,
     AcceptForwarded,
+    JumpToForwarding,
     RejectWithReset,
     /// An ICMP error, "administratively prohibited", goes to the sender.
     RejectWithIcmp,
@@ -391,9 +470,13 @@ impl RuleAction {
         match self {
             Self::Drop => put_counted_verdict(out, 0),
             Self::AcceptForwarded => put_counted_verdict(out, 1),
+            Self::JumpToForwarding => put_verdict(out, |out| {
+                out.put_attr(1, &NFT_JUMP.to_be_bytes());
+                out.put_str(2, FORWARDING_CHAIN_NAME);
+            }),
             Self::RejectWithReset => {
                 put_meta_load(out, 16); // l4proto
-                put_comparison(out, NFT_CMP_EQ, IPPROTO_TCP);
+                put_comparison(out, NFT_CMP_EQ, &[IPPROTO_TCP]);
                 put_expression(out, "counter", |_| {});
                 put_expression(out, "reject", |out| out.put_be32(1, 1));
             }
@@ -406,23 +489,16 @@ impl RuleAction {
             }
             Self::AcceptReset => {
                 put_meta_load(out, 16);
-                put_comparison(out, NFT_CMP_EQ, IPPROTO_TCP);
+                put_comparison(out, NFT_CMP_EQ, &[IPPROTO_TCP]);
                 put_payload_load(out, NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1); // TCP flags
-                put_expression(out, "bitwise", |out| {
-                    out.put_be32(1, 1);
-                    out.put_be32(2, 1);
-                    out.put_be32(3, 1);
-                    out.put_nested(4, |out| out.put_attr(1, &[4])); // RST
-                    out.put_nested(5, |out| out.put_attr(1, &[0]));
-                });
-                put_comparison(out, NFT_CMP_NEQ, 0);
+                put_flag_test(out, [4]); // RST
                 put_counted_verdict(out, 1);
             }
             Self::AcceptUnreachable => {
                 put_meta_load(out, 16);
-                put_comparison(out, NFT_CMP_EQ, if v6 { 58 } else { 1 });
+                put_comparison(out, NFT_CMP_EQ, &[if v6 { 58 } else { 1 }]);
                 put_payload_load(out, NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1); // ICMP type
-                put_comparison(out, NFT_CMP_EQ, if v6 { 1 } else { 3 });
+                put_comparison(out, NFT_CMP_EQ, &[if v6 { 1 } else { 3 }]);
                 put_counted_verdict(out, 1);
             }
         }
@@ -441,7 +517,8 @@ struct ChainSpec {
 
 fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
     use RuleAction::{
-        AcceptForwarded, AcceptReset, AcceptUnreachable, Drop, RejectWithIcmp, RejectWithReset,
+        AcceptForwarded, AcceptReset, AcceptUnreachable, Drop, JumpToForwarding, RejectWithIcmp,
+        RejectWithReset,
     };
     match table {
         TableFamily::Inet => &[
@@ -471,7 +548,7 @@ fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
                 hook: 4,
                 priority: 300,
                 matched_field: AddressField::Source,
-                actions: &[AcceptForwarded, AcceptReset, AcceptUnreachable, Drop],
+                actions: &[JumpToForwarding, AcceptReset, AcceptUnreachable, Drop],
             },
         ],
         // Incoming ARP passes, because a standby must receive the new holder's gratuitous ARP.
@@ -497,6 +574,7 @@ fn address_offset_and_len(table: TableFamily, v6: bool, field: AddressField) -> 
     }
 }
 
+/// Leaves out the rules of the chain `forwarding`.
 pub(crate) fn expected_rule_count(table: TableFamily) -> usize {
     let families = if table == TableFamily::Inet { 2 } else { 1 };
     chain_specs(table).iter().map(|chain| chain.actions.len() * families).sum()
@@ -542,6 +620,11 @@ pub(crate) fn parse_ruleset_generation(body: &[u8]) -> Option<u32> {
 pub(crate) fn parse_set_name(body: &[u8]) -> Option<&str> {
     let name = find_attr(body.get(4..)?, 2)?;
     std::str::from_utf8(name.strip_suffix(&[0])?).ok()
+}
+
+pub(crate) fn is_forwarding_rule(body: &[u8]) -> bool {
+    let chain = body.get(4..).and_then(|attrs| find_attr(attrs, 2));
+    chain.and_then(|name| name.strip_suffix(&[0])) == Some(FORWARDING_CHAIN_NAME.as_bytes())
 }
 
 /// Yields each address with the time until it expires.

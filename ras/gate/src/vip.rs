@@ -10,9 +10,15 @@
 //! them only while the gate is open.
 
 #[forbid(unsafe_code)]
+mod neighbours;
+#[forbid(unsafe_code)]
 pub mod port;
 #[forbid(unsafe_code)]
 pub(crate) mod source_selection;
+#[forbid(unsafe_code)]
+mod subnet_route;
+#[cfg(test)]
+mod test_namespace;
 
 use crate::netlink::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkFamily,
@@ -92,6 +98,7 @@ pub struct Link {
     index: u32,
     mac: Option<[u8; 6]>,
     master: Option<port::MasterId>,
+    arp: neighbours::ArpProperties,
     is_up: bool,
     has_ipv6: bool,
     forwards_ipv6: bool,
@@ -134,9 +141,9 @@ pub struct AssignedAddress {
     /// IPv4 only: an earlier address of the interface is in the same subnet.
     is_secondary: bool,
     /// IPv6 only: the kernel has found a duplicate, and does not use the address.
-    has_failed_dad: bool,
+    pub has_failed_dad: bool,
     is_deprecated: bool,
-    is_link_local: bool,
+    scope: u8,
     link_index: u32,
 }
 
@@ -198,24 +205,6 @@ impl VipManager {
         self.query_link(0, Some(name))?.ok_or_else(|| VipError::NoInterface(name.to_owned()))
     }
 
-    /// Returns the Ethernet interfaces that are up, and that have `address` in `assigned`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a netlink request fails.
-    pub fn find_ethernet_links(
-        &mut self,
-        assigned: &[AssignedAddress],
-        address: IpAddr,
-    ) -> Result<Vec<Link>, VipError> {
-        let mut links = Vec::new();
-        for copy in assigned.iter().filter(|copy| copy.ip == address && !copy.has_failed_dad) {
-            let link = self.query_link(copy.link_index, None)?;
-            links.extend(link.filter(|link| link.is_up && link.mac.is_some()));
-        }
-        Ok(links)
-    }
-
     /// The kernel uses `name` only if `index` is 0.
     fn query_link(&mut self, index: u32, name: Option<&str>) -> Result<Option<Link>, VipError> {
         let mut request = [0; 16];
@@ -240,16 +229,15 @@ impl VipManager {
             let kind = u16::from_ne_bytes([header[2], header[3]]);
             let index = u32::from_ne_bytes([header[4], header[5], header[6], header[7]]);
             let mac = find_attr(&message.body[16..], 1).and_then(|mac| mac.try_into().ok());
-            let is_up = u32::from_ne_bytes([header[8], header[9], header[10], header[11]])
-                & IFF_RUNNING
-                != 0;
+            let flags = u32::from_ne_bytes([header[8], header[9], header[10], header[11]]);
             let ipv4_flag = |number| parse_ipv4_flag(&message.body[16..], number);
             let ipv6_flag = |index| parse_ipv6_flag(&message.body[16..], index);
             link = Some(Link {
                 index,
                 mac: mac.filter(|_| kind == ARPHRD_ETHER),
                 master: port::parse_master(&message.body[16..]),
-                is_up,
+                arp: neighbours::ArpProperties::parse(flags, &message.body[16..]),
+                is_up: flags & IFF_RUNNING != 0,
                 has_ipv6: ipv6_flag(DEVCONF_DISABLE_IPV6) == Some(false),
                 forwards_ipv6: ipv6_flag(DEVCONF_FORWARDING) == Some(true),
                 promotes_secondaries: ipv4_flag(IPV4_DEVCONF_PROMOTE_SECONDARIES) == Some(true),
@@ -302,13 +290,16 @@ impl VipManager {
         prefix_len: u8,
         lifetime: Duration,
     ) -> Result<(), VipError> {
-        // A renewal would keep the copy's prefix, and give the subnet's shared route our lifetime.
+        let mut subnet_route = None;
         if let IpAddr::V6(ip) = address
             && link.has_ipv6
             && let Some(copy) = self.find_ipv6_address(link, ip)?
-            && copy.blocks_assignment(prefix_len)
         {
-            self.delete_address(link, address, copy.prefix_len)?;
+            subnet_route = self.find_subnet_route(link, copy);
+            // A renewal would keep the copy's prefix, and give the subnet's route our lifetime.
+            if copy.blocks_assignment(prefix_len) {
+                self.delete_address(link, address, copy.prefix_len)?;
+            }
         }
         // An expiry removes the address without `delete_address`.
         if address.is_ipv4() && prefix_len < 32 && !link.promotes_secondaries {
@@ -328,6 +319,9 @@ impl VipManager {
             Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
             errno => errno_mapper("set the address")(errno),
         })?;
+        if let Some(route) = subnet_route {
+            let _ = self.restore_subnet_route(&route); // A failure must not stop a takeover.
+        }
         if let (IpAddr::V6(address), 128) = (address, prefix_len) {
             // The address works even if this fails, and the next renewal tries again.
             let _ = self.delete_prefix_route(link, address);
@@ -474,7 +468,7 @@ impl VipManager {
 ///
 /// Fails if the netlink socket cannot be opened or the dump fails.
 pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
-    addresses_matching(|address| address.is_permanent && !address.is_link_local)
+    addresses_matching(|address| address.is_permanent && address.scope != RT_SCOPE_LINK)
 }
 
 /// Returns the addresses of this network namespace that expire within `limit`.
@@ -515,7 +509,7 @@ fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
         is_secondary: ip.is_ipv4() && flags & IFA_F_SECONDARY != 0,
         has_failed_dad: flags & IFA_F_DADFAILED != 0,
         is_deprecated: flags & IFA_F_DEPRECATED != 0,
-        is_link_local: scope == RT_SCOPE_LINK,
+        scope,
         link_index: u32::from_ne_bytes(index),
     })
 }
@@ -615,6 +609,7 @@ fn send_frame(fd: &OwnedFd, link: Link, frame: &[u8]) -> Result<(), Errno> {
 
 #[cfg(test)]
 mod tests {
+    use super::test_namespace::{enter_namespace_with, run_ip};
     use super::*;
 
     #[test]
@@ -642,8 +637,7 @@ mod tests {
         assert!(!link.supports_family_of(address) && link.forwards_ipv6);
         let result = vip.add_address(link, address, 128, Duration::from_secs(5));
         assert!(matches!(result, Err(VipError::Ipv6Disabled)), "{result:?}");
-        let mut ip = std::process::Command::new("ip");
-        assert!(ip.args("link add v0 mtu 1200 type veth".split(' ')).status().unwrap().success());
+        run_ip("link add v0 mtu 1200 type veth");
         let link = vip.find_link("v0").unwrap();
         vip.delete_address(link, address, 128).unwrap();
     }
@@ -653,22 +647,18 @@ mod tests {
         if !tierce_tests::skip::has_root() {
             return;
         }
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        let ip = |args: &str| {
-            let output = std::process::Command::new("ip").args(args.split(' ')).output().unwrap();
-            String::from_utf8(output.stdout).unwrap()
-        };
-        ip("link set lo up");
+        enter_namespace_with(&[]);
+        run_ip("link set lo up");
         let mut vip = VipManager::open().unwrap();
         let link = vip.find_link("lo").unwrap();
         for (address, len) in
             [("10.0.0.1", 32), ("10.1.0.1", 24), ("fd00::1", 128), ("fd01::1", 64)]
         {
             vip.add_address(link, address.parse().unwrap(), len, Duration::from_secs(50)).unwrap();
-            let shown = ip(&format!("address show to {address}"));
+            let shown = run_ip(&format!("address show to {address}"));
             assert_eq!(shown.contains("noprefixroute"), matches!(len, 24 | 64), "{shown}");
         }
-        assert_eq!(ip("-6 route show root fd00::/8"), "");
+        assert_eq!(run_ip("-6 route show root fd00::/8"), "");
     }
 
     #[test]

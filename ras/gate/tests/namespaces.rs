@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // A panic in a helper only fails the test.
 
 mod lab;
+mod nat;
 
 use lab::{
     NamespacePair, SERVICE_V4, SERVICE_V6, UNGUARDED_V4, UdpProber, boottime_ns, last_reply_time,

@@ -119,7 +119,13 @@ impl FromStr for Placement {
 impl Placement {
     fn announce(&self, vip: &mut VipManager) -> Result<(), VipError> {
         let link = vip.find_link(&self.nic)?;
-        vip.announce_to_neighbours(link, self.address)
+        let assigned = if link.relies_on_weak_host_arp(self.address) {
+            vip.list_addresses()?
+        } else {
+            Vec::new()
+        };
+        let links = vip.find_answering_links(&assigned, link, self.address)?;
+        links.into_iter().try_for_each(|link| vip.announce_to_neighbours(link, self.address))
     }
 
     fn delete(&self) -> Result<()> {

@@ -265,9 +265,9 @@ pub(crate) fn find_address_conflicts(registry: &Registry, config: &Config) -> Ve
 /// The prefixes that the other sites have for one ticket. They come from the ledger, so they stay
 /// known while a site is silent.
 #[derive(Debug, Default)]
-pub(crate) struct RivalRoutes(BTreeMap<MemberName, BTreeSet<IpNet>>);
+pub struct RemotePrefixes(BTreeMap<MemberName, BTreeSet<IpNet>>);
 
-impl RivalRoutes {
+impl RemotePrefixes {
     fn new(ticket: &Ticket, sites: &[MemberName], site: &MemberName) -> Self {
         let routes = sites.iter().filter(|other| *other != site).filter_map(|other| {
             let routes = EndpointsByKind::new(ticket.endpoint_report(other)?).routes;
@@ -278,14 +278,14 @@ impl RivalRoutes {
 
     pub(crate) fn by_ticket(registry: &Registry, site: &MemberName) -> BTreeMap<String, Self> {
         let sites = registry.voting_site_names();
-        let rivals = registry.tickets().map(|ticket| (ticket, Self::new(ticket, &sites, site)));
-        let rivals = rivals.filter(|(_, rivals)| !rivals.0.is_empty());
-        rivals.map(|(ticket, rivals)| (ticket.name.to_string(), rivals)).collect()
+        let remote = registry.tickets().map(|ticket| (ticket, Self::new(ticket, &sites, site)));
+        let remote = remote.filter(|(_, remote)| !remote.0.is_empty());
+        remote.map(|(ticket, remote)| (ticket.name.to_string(), remote)).collect()
     }
 
     /// Returns a route that loses to `prefix` by longest match, whatever the metrics are. Each site
     /// counts, because it may become the holder before this site hears of that.
-    pub(crate) fn find_outbid(&self, prefix: IpNet) -> Option<(&MemberName, IpNet)> {
+    pub(crate) fn find_less_specific(&self, prefix: IpNet) -> Option<(&MemberName, IpNet)> {
         self.0.iter().find_map(|(site, routes)| {
             let covering = routes.iter().copied().filter(|route| route.contains(&prefix));
             let best = covering.max_by_key(IpNet::prefix_len)?;
@@ -309,8 +309,8 @@ pub(crate) fn withheld_standby_route_warning(
                 return None;
             };
             let prefix = IpNet::new(network, prefix_len).ok()?;
-            let rivals = RivalRoutes::new(ticket, sites, site);
-            let (other, wider) = rivals.find_outbid(prefix)?;
+            let remote = RemotePrefixes::new(ticket, sites, site);
+            let (other, wider) = remote.find_less_specific(prefix)?;
             Some(format!(
                 "{site} withholds the standby route of {name}: {prefix} would attract clients \
                  from {wider} at {other}"
@@ -416,17 +416,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_more_specific_prefix_outbids_another_site() {
-        let outbids = |own: &str, other: &[&str]| {
+    fn only_a_more_specific_prefix_wins_by_longest_match() {
+        let wins = |own: &str, other: &[&str]| {
             let routes = other.iter().map(|prefix| prefix.parse().unwrap()).collect();
-            let rivals = RivalRoutes(BTreeMap::from([("paris".parse().unwrap(), routes)]));
-            rivals.find_outbid(own.parse().unwrap()).is_some()
+            let remote = RemotePrefixes(BTreeMap::from([("paris".parse().unwrap(), routes)]));
+            remote.find_less_specific(own.parse().unwrap()).is_some()
         };
         let (host, subnet) = ("192.0.2.10/32", "192.0.2.0/24");
-        assert!(outbids(host, &[subnet]));
-        assert!(!outbids(subnet, &[host]));
-        assert!(!outbids(host, &[subnet, host]));
-        assert!(!outbids(host, &["198.51.100.0/24", "::/0"]));
+        assert!(wins(host, &[subnet]));
+        assert!(!wins(subnet, &[host]));
+        assert!(!wins(host, &[subnet, host]));
+        assert!(!wins(host, &["198.51.100.0/24", "::/0"]));
     }
 
     #[test]

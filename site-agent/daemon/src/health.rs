@@ -14,7 +14,7 @@ use tierce_api::finding::{Cause, Finding};
 use tierce_config::{Config, TicketConfig};
 use tierce_executor::AgentName;
 use tierce_gate::Gate;
-use tierce_gate::vip::{VipError, VipManager};
+use tierce_gate::vip::{AssignedAddress, VipError, VipManager};
 use tierce_handover::has_failed_start;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::ids::{MemberName, Term};
@@ -228,6 +228,7 @@ pub(crate) fn find_missing_prerequisites(
     let settings = executor_settings(config);
     let mut by_ticket = BTreeMap::new();
     let full_runtime_dir = describe_full_runtime_dir(config);
+    let assigned = links.as_mut().and_then(|vip| vip.list_addresses().ok());
     for ticket in &config.tickets {
         let agent = ticket.resources.iter().find_map(|resource| {
             let program = settings.agent_path(&resource.agent.parse::<AgentName>().ok()?)?;
@@ -248,6 +249,7 @@ pub(crate) fn find_missing_prerequisites(
             Err(_) => Some(format!("the interface {name} does not exist")),
         };
         let link = ticket.addresses.iter().find_map(|a| fault(a.interface.as_ref()?, Some(a.ip)));
+        let link = link.or_else(|| describe_failed_dad(ticket, assigned.as_deref()?));
         let ospf_link = ticket.ospf.iter().find_map(|ospf| fault(&ospf.interface, None));
         if resource_problem.is_some() || link.is_some() || ospf_link.is_some() {
             by_ticket.insert(
@@ -263,10 +265,21 @@ pub(crate) fn find_missing_prerequisites(
             );
         }
     }
-    for (ticket, warning) in route_loss_warnings(&config.tickets, links) {
+    for (ticket, warning) in route_loss_warnings(&config.tickets, links, assigned) {
         by_ticket.entry(ticket).or_default().route_loss_warning = Some(warning);
     }
     by_ticket
+}
+
+/// Tierce replaces a disabled address only if it has an `interface`. An absent address is no fault,
+/// because a resource or a guest may set it.
+fn describe_failed_dad(ticket: &TicketConfig, assigned: &[AssignedAddress]) -> Option<String> {
+    let mut system_set = ticket.addresses.iter().filter(|a| a.interface.is_none()).map(|a| a.ip);
+    let ip = system_set.find(|&ip| {
+        let mut copies = assigned.iter().filter(|copy| copy.ip == ip).peekable();
+        copies.peek().is_some() && copies.all(|copy| copy.has_failed_dad)
+    })?;
+    Some(format!("{ip} is disabled as a duplicate (dadfailed); delete it, then add it with nodad"))
 }
 
 /// The kernel deletes an interface's IPv4 routes with its last IPv4 address. Returns a warning for
@@ -274,9 +287,9 @@ pub(crate) fn find_missing_prerequisites(
 fn route_loss_warnings(
     tickets: &[TicketConfig],
     mut links: Option<&mut VipManager>,
+    mut own: Option<Vec<AssignedAddress>>,
 ) -> BTreeMap<String, Finding> {
     let services = || tickets.iter().flat_map(|t| t.addresses.iter().map(move |a| (t, a)));
-    let mut own = links.as_mut().and_then(|vip| vip.list_addresses().ok());
     if let Some(own) = &mut own {
         own.retain(|a| a.ip.is_ipv4() && services().all(|(_, service)| service.ip != a.ip));
     }
@@ -321,7 +334,7 @@ mod tests {
     fn netlink_failure_does_not_hide_the_risk_of_route_loss() {
         let address = serde_json::json!({"ip": "192.0.2.1", "interface": "eth1"});
         let ticket = serde_json::json!({"name": "web", "address": [address]});
-        let warnings = route_loss_warnings(&[serde_json::from_value(ticket).unwrap()], None);
+        let warnings = route_loss_warnings(&[serde_json::from_value(ticket).unwrap()], None, None);
         assert!(warnings["web"].text.contains("unknown whether eth1"), "{warnings:?}");
     }
 

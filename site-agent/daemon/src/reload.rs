@@ -13,7 +13,7 @@ use tierce_api::query::GetTicket;
 use tierce_cluster::control::{ControlError, call_node_async};
 use tierce_cluster::request::ObserveTickets;
 use tierce_cluster::site_file::SiteFileDigest;
-use tierce_config::{Config, TicketConfig};
+use tierce_config::{Config, RouteConfig, TicketConfig};
 use tierce_executor::protection::ProtectionAssessment;
 use tierce_ticket::entry::LossPolicy;
 use tokio::time::Instant;
@@ -23,6 +23,7 @@ use crate::backend::cluster::node_process::is_ticket_in_use;
 use crate::backend::{AgentRole, ReloadError, SiteBackend};
 use crate::background_write::write_in_background;
 use crate::limits::{SITE_FILE_CALL_TIMEOUT, STANDBY_POLICY_QUERY_TIMEOUT};
+use crate::runner::LocalTicketStatus;
 
 /// The last file that a reload has accepted in this process, and who has asked for it.
 static LAST_RELOAD: Mutex<Option<(SiteFileDigest, Caller)>> = Mutex::new(None);
@@ -70,6 +71,36 @@ pub(crate) fn find_protection_regression(
         is_active || (before.resources == ticket.resources && !before.has_freeze_policy());
     planned.inventory.clone_from(&current.inventory);
     in_file.or_else(|| planned.newly_unprotected_finding(current).filter(|_| keeps_inventory))
+}
+
+/// An active ticket keeps its OSPF speaker while that has an adjacency. Another ticket with new
+/// settings would start a second speaker on the interface, and the two would compete for it.
+pub(crate) fn reject_second_ospf_speaker(
+    tickets: &[TicketConfig],
+    runs: &BTreeMap<String, LocalTicketStatus>,
+) -> Result<(), ReloadError> {
+    for (name, run) in runs.iter().filter(|(_, run)| run.is_active()) {
+        for (route, view) in run.route_settings.iter().zip(&run.routes) {
+            let RouteConfig::Ospf(current) = route else { continue };
+            // The file's tables for one interface are equal, so one of them stands for all.
+            let sharing = tickets.iter().filter(|other| other.name != *name).find_map(|other| {
+                let ospf = other.ospf.as_deref()?;
+                (ospf.interface == current.interface).then_some((&other.name, ospf))
+            });
+            if let Some((other, ospf)) = sharing
+                && view.peers.iter().any(|peer| peer.up)
+                && RouteConfig::Ospf(ospf.clone()).speaker_sharing_key()
+                    != route.speaker_sharing_key()
+            {
+                return Err(ReloadError::UnsupportedChanges(vec![format!(
+                    "{other} cannot get a new [ticket.ospf] on {} while {name} runs with the old \
+                     one; move {name} to another site, then reload",
+                    current.interface
+                )]));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks `new` and applies it to the backend. The agent must then use the returned configuration.
@@ -156,4 +187,36 @@ fn reject_regression(
 ) -> Result<(), ReloadError> {
     find_protection_regression(old, new, ticket, run)
         .map_or(Ok(()), |finding| Err(ReloadError::Unprotected(finding)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_api::control::{RoutePeer, RouteView};
+
+    use super::*;
+    use crate::runner::RunPhase::{Running, Stopped};
+
+    #[test]
+    fn reload_starts_no_second_ospf_speaker_beside_a_working_one() {
+        let ticket = |name: &str, interface: &str, tag: u32| -> TicketConfig {
+            let text = format!(
+                "name = '{name}'\n[ospf]\ninterface = '{interface}'\ntag = {tag}\n\
+                 router-id = '10.0.0.1'\nprefix = '192.0.2.10/32'"
+            );
+            toml::from_str(&text).unwrap()
+        };
+        let accepts = |new, phase, up| {
+            let peers = vec![RoutePeer { up, ..RoutePeer::default() }];
+            let routes = vec![RouteView { peers, ..RouteView::default() }];
+            let route_settings = ticket("web", "eth1", 1).routes();
+            let run = LocalTicketStatus { phase, routes, route_settings, ..Default::default() };
+            reject_second_ospf_speaker(&[new], &BTreeMap::from([("web".to_owned(), run)])).is_ok()
+        };
+        assert!(!accepts(ticket("mail", "eth1", 2), Running, true));
+        assert!(accepts(ticket("mail", "eth1", 2), Running, false));
+        assert!(accepts(ticket("mail", "eth1", 2), Stopped, true));
+        assert!(accepts(ticket("mail", "eth1", 1), Running, true));
+        assert!(accepts(ticket("mail", "eth2", 2), Running, true));
+        assert!(accepts(ticket("web", "eth1", 2), Running, true));
+    }
 }

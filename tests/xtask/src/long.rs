@@ -105,7 +105,10 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "frr-prefix",
                     "name-move",
                     "bgp-reload",
+                    "bgp-conflict",
                     "bridge-port",
+                    "duplicate-address",
+                    "loopback-address",
                     "partial-endpoints",
                 ],
             )
@@ -224,6 +227,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "data-setup-nodes",
                 "postgresql-accidents",
                 "mariadb-accidents",
+                "mariadb-feed",
                 "patroni-accidents",
             ],
         )

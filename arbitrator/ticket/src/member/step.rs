@@ -405,7 +405,7 @@ impl Member {
 
     /// Returns true if the registry has all entries that the current leader last reported as
     /// committed.
-    fn is_caught_up(&self) -> bool {
+    pub fn is_caught_up(&self) -> bool {
         self.joined.as_ref().is_some_and(|joined| {
             let leader_commit =
                 self.leader_commit.filter(|(leader, _)| joined.ledger.leader() == Some(*leader));

@@ -178,6 +178,7 @@ impl Gate {
                 result => repaired.extend(result?),
             }
         }
+        repaired.extend(self.repair_forwarding(&intents)?);
         for address in repaired {
             intents.mark_repaired(address);
         }
@@ -342,6 +343,8 @@ mod tests {
         gate.guard_address(shut).unwrap();
         gate.set_shut_policy(shut, ShutPolicy::Reject).unwrap();
         gate.shut(shut).unwrap();
+        assert!(!run_nft("list ruleset").contains("ct status"), "only `forward` needs tracking");
+        gate.set_shut_policy(OPEN_ADDRESS, ShutPolicy::Forward).unwrap();
         let ruleset = || {
             let text = run_nft("list ruleset");
             let lines = text.lines().filter_map(|line| line.split(" timeout ").next());
@@ -355,6 +358,7 @@ mod tests {
             "delete table arp tierce",
             "flush table inet tierce",
             "flush chain inet tierce output; delete chain inet tierce output",
+            "flush chain inet tierce forwarding",
             "flush set inet tierce guarded6",
             "flush set inet tierce refused6",
             "flush set inet tierce open4",

@@ -11,8 +11,8 @@ use nix::net::if_::if_indextoname;
 use super::{Link, VipManager};
 use crate::netlink::find_attr;
 
-const IFLA_MASTER: u16 = 10;
-const IFLA_LINKINFO: u16 = 18;
+pub(super) const IFLA_MASTER: u16 = 10;
+pub(super) const IFLA_LINKINFO: u16 = 18;
 const IFLA_INFO_SLAVE_KIND: u16 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +74,7 @@ mod tests {
 
     use super::*;
     use crate::netlink::MessageBuilder;
+    use crate::vip::test_namespace::{enter_namespace_with, run_ip};
 
     #[test]
     fn a_vrf_member_is_no_port() {
@@ -90,26 +91,19 @@ mod tests {
         if !tierce_tests::skip::has_root() {
             return;
         }
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        let ip = |args: &str| {
-            let output = std::process::Command::new("ip").args(args.split(' ')).output().unwrap();
-            assert!(output.status.success(), "{args}: {output:?}");
-            String::from_utf8(output.stdout).unwrap()
-        };
-        ip("link add v0 up type veth peer name v1");
-        ip("link set v1 up");
-        ip("link add br0 up type bridge");
+        enter_namespace_with(&[]);
+        run_ip("link add br0 up type bridge");
         let (mut vip, address) = (VipManager::open().unwrap(), "10.9.0.100".parse().unwrap());
         let link = vip.find_link("v0").unwrap();
         vip.add_address(link, address, 24, Duration::MAX).unwrap();
-        ip("link set v0 master br0");
-        ip("address add 10.9.0.1/24 dev br0 metric 425");
+        run_ip("link set v0 master br0");
+        run_ip("address add 10.9.0.1/24 dev br0 metric 425");
         let link = vip.find_link("v0").unwrap();
         vip.add_address(link, address, 24, Duration::MAX).unwrap();
         assert_eq!(vip.find_master(link), Some(Master::Named("br0".into())));
-        assert!(ip("address show v0").contains("10.9.0.100/24"));
-        assert!(ip("route get 10.9.0.3").contains("dev br0"));
+        assert!(run_ip("address show v0").contains("10.9.0.100/24"));
+        assert!(run_ip("route get 10.9.0.3").contains("dev br0"));
         vip.delete_address(link, address, 24).unwrap();
-        assert_eq!(ip("route show dev v0"), "");
+        assert_eq!(run_ip("route show dev v0"), "");
     }
 }

@@ -81,26 +81,11 @@ fn deprecate_address(socket: &mut NetlinkSocket, body: &[u8]) -> Result<(), Errn
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
     use std::time::Duration;
 
     use super::*;
     use crate::vip::VipManager;
-
-    fn run_ip(args: &str) -> String {
-        let output = Command::new("ip").args(args.split(' ')).output().unwrap();
-        assert!(output.status.success(), "{args}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    fn enter_namespace_with(addresses: &[&str]) {
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        run_ip("link add v0 up type veth peer name v1");
-        run_ip("link set v1 up");
-        for address in addresses {
-            run_ip(&format!("address add dev v0 {address}"));
-        }
-    }
+    use crate::vip::test_namespace::{enter_namespace_with, run_ip};
 
     #[test]
     fn host_keeps_its_own_sources_and_routes() {
@@ -126,6 +111,30 @@ mod tests {
             assert!(route.contains(&format!("src {source} ")), "{route}");
         }
         assert_eq!(list_routes().replace(" linkdown", ""), routes);
+    }
+
+    #[test]
+    fn subnet_route_outlasts_the_adoption_of_its_only_address() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&[
+            "fd07::50/64 nodad metric 7",
+            "fd08::50/64 nodad",
+            "fd09::50/64 nodad noprefixroute",
+        ]);
+        let list_routes = || run_ip("-6 route show root fd00::/8").replace(" linkdown", "");
+        let (routes, mut vip) = (list_routes(), VipManager::open().unwrap());
+        let link = vip.find_link("v0").unwrap();
+        for (ip, len) in [("fd07::50", 128), ("fd08::50", 64), ("fd09::50", 128)] {
+            let ip = ip.parse().unwrap();
+            for _ in 0..2 {
+                vip.add_address(link, ip, len, Duration::from_secs(50)).unwrap();
+                assert_eq!(list_routes(), routes, "with {ip}");
+            }
+            vip.delete_address(link, ip, len).unwrap();
+            assert_eq!(list_routes(), routes, "without {ip}");
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ use crate::duplicates::reject_new_duplicates;
 use crate::endpoint_report::find_address_conflicts;
 use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
-use crate::reload::{find_protection_regression, note_reload};
+use crate::reload::{find_protection_regression, note_reload, reject_second_ospf_speaker};
 use crate::report::build_redactor;
 use crate::routes::find_unannounceable_routes;
 use crate::runner::{LocalTicketStatus, RunPhase};
@@ -189,6 +189,7 @@ impl Agent {
         if let Some((name, _)) = runs.iter().find(is_removed) {
             return Err(ReloadError::RunningTicketRemoved(name.clone()));
         }
+        reject_second_ospf_speaker(&new.tickets, &runs)?;
         for (resource, name) in old.resources_moved_between_tickets(&new) {
             let ticket = name.parse().ok();
             let may_run = self.shared.member.inspect(move |member, _| {

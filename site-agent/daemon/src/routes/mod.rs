@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
-use crate::endpoint_report::RivalRoutes;
+use crate::endpoint_report::RemotePrefixes;
 pub(crate) use diagnostics::bfd_warnings;
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 pub(crate) use frr::find_unannounceable_routes;
@@ -70,8 +70,8 @@ pub(crate) struct RouteAnnouncers {
     repair: RouteRepairState,
     /// Marks this agent's routes in FRR.
     owner: Option<String>,
-    /// Keyed by ticket name.
-    rival_routes: BTreeMap<String, RivalRoutes>,
+    /// Keyed by ticket name. `None` until the agent has caught up with the ledger.
+    remote_prefixes: Option<BTreeMap<String, RemotePrefixes>>,
     /// From the last reload.
     pub(crate) preloaded_backends: PreloadedBackends,
 }
@@ -88,20 +88,21 @@ impl RouteAnnouncers {
 
     /// Returns those of `routes` whose standby advertisement changes, for `ensure_withdrawn`.
     /// Sending all routes again could fill a speaker's queue.
-    pub(crate) fn set_rival_routes<'a>(
+    pub(crate) fn set_remote_prefixes<'a>(
         &mut self,
-        ticket: &str,
-        routes: &'a [RouteConfig],
-        rivals: RivalRoutes,
-    ) -> Vec<&'a RouteConfig> {
-        let before: Vec<_> =
-            routes.iter().map(|route| self.advertisement_without_ticket(ticket, route)).collect();
-        self.rival_routes.insert(ticket.to_owned(), rivals);
+        routes: &[(&'a str, &'a RouteConfig)],
+        by_ticket: BTreeMap<String, RemotePrefixes>,
+    ) -> Vec<(&'a str, &'a RouteConfig)> {
+        let before: Vec<_> = routes
+            .iter()
+            .map(|&(ticket, route)| self.advertisement_without_ticket(ticket, route))
+            .collect();
+        self.remote_prefixes = Some(by_ticket);
         let mut changed = Vec::new();
-        for (route, before) in routes.iter().zip(before) {
+        for (&(ticket, route), before) in routes.iter().zip(before) {
             if self.advertisement_without_ticket(ticket, route) != before {
                 self.repair.withdrawn_routes.remove(&(route.speaker_sharing_key(), route.prefix()));
-                changed.push(route);
+                changed.push((ticket, route));
             }
         }
         changed
@@ -109,9 +110,11 @@ impl RouteAnnouncers {
 
     /// A standby route only saves time, so it is withheld if it could lead clients to a shut gate.
     fn advertisement_without_ticket(&self, ticket: &str, route: &RouteConfig) -> Advertisement {
-        let outbid = self.rival_routes.get(ticket).and_then(|r| r.find_outbid(route.prefix()));
+        let is_safe = self.remote_prefixes.as_ref().is_some_and(|by_ticket| {
+            by_ticket.get(ticket).and_then(|r| r.find_less_specific(route.prefix())).is_none()
+        });
         match route {
-            RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) && outbid.is_none() => {
+            RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) && is_safe => {
                 Advertisement::Standby
             }
             _ => Advertisement::Withdrawn,
@@ -340,5 +343,22 @@ fn keeps_session(old: &RouteConfig, new: &RouteConfig, peer_name: &str) -> bool 
             old.zip(new).is_some_and(|(old, new)| old.daemon == new.daemon)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standby_route_waits_for_the_prefixes_of_the_other_sites() {
+        let table = "local-as = 65001\nrouter-id = '10.0.0.1'\nprefix = '192.0.2.10/32'\n\
+                     standby = true\npeer = [{ address = '10.0.0.2:179', as = 65000 }]";
+        let route = RouteConfig::Bgp(toml::from_str(table).unwrap());
+        let (mut all, routes) = (RouteAnnouncers::default(), [("web", &route)]);
+        assert_eq!(all.advertisement_without_ticket("web", &route), Advertisement::Withdrawn);
+        assert_eq!(all.set_remote_prefixes(&routes, BTreeMap::new()), routes);
+        assert_eq!(all.advertisement_without_ticket("web", &route), Advertisement::Standby);
+        assert!(all.set_remote_prefixes(&routes, BTreeMap::new()).is_empty());
     }
 }

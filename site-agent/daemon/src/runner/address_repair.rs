@@ -211,12 +211,17 @@ impl AddressWriter {
         if self.listed_at < due_at {
             self.update_listing()?;
         }
-        for link in self.vip.find_ethernet_links(&self.assigned, ip)? {
+        let links = self.vip.find_ethernet_links(&self.assigned, ip)?;
+        self.announce_while_leased(&links, refresh);
+        Ok(())
+    }
+
+    fn announce_while_leased(&self, links: &[Link], refresh: &AddressRefresh) {
+        for &link in links {
             if clock::now() < refresh.deadline {
-                let _ = self.vip.announce_to_neighbours(link, ip);
+                let _ = self.vip.announce_to_neighbours(link, refresh.ip);
             }
         }
-        Ok(())
     }
 
     fn refresh_or_restore(
@@ -281,7 +286,9 @@ impl AddressWriter {
         }
         if now >= *announce_at && clock::now() < refresh.deadline {
             *announce_at = now + ANNOUNCE_INTERVAL;
-            let _ = self.vip.announce_to_neighbours(link, ip);
+            if let Ok(links) = self.vip.find_answering_links(&self.assigned, link, ip) {
+                self.announce_while_leased(&links, refresh);
+            }
         }
         Ok(())
     }

@@ -149,6 +149,9 @@ impl Endpoints {
                 let guarded = gate.guard_address(address.ip);
                 guarded
                     .and_then(|()| gate.set_shut_policy(address.ip, address.when_shut))
+                    .inspect_err(|reason| {
+                        tracing::warn!(ip = %address.ip, %reason, "cannot configure the gate");
+                    })
                     .map_err(EndpointError::from)
             }
             LazyHandle::Unavailable(reason) => Err(EndpointError::Unavailable(reason.clone())),
@@ -282,7 +285,7 @@ impl Endpoints {
         }
     }
 
-    /// Returns the configured interface, or else the links on which the system has set the address.
+    /// Returns the links on which neighbours resolve the address.
     /// `assigned` keeps the machine's addresses between calls, and is filled if it is empty.
     fn find_links(
         &mut self,
@@ -290,13 +293,15 @@ impl Endpoints {
         assigned: &mut Vec<AssignedAddress>,
     ) -> Result<Vec<Link>, EndpointError> {
         let vip = self.vip_manager()?;
-        if let Some(name) = &address.interface {
-            return Ok(vec![vip.find_link(name)?]);
-        }
-        if assigned.is_empty() {
+        let owner = address.interface.as_ref().map(|name| vip.find_link(name)).transpose()?;
+        if assigned.is_empty() && owner.is_none_or(|link| link.relies_on_weak_host_arp(address.ip))
+        {
             *assigned = vip.list_addresses()?;
         }
-        Ok(vip.find_ethernet_links(assigned, address.ip)?)
+        Ok(match owner {
+            Some(link) => vip.find_answering_links(assigned, link, address.ip)?,
+            None => vip.find_ethernet_links(assigned, address.ip)?,
+        })
     }
 
     /// Only warns, because this machine cannot tell whether another site is on the same link.

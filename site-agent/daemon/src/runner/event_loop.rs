@@ -401,7 +401,7 @@ impl RunnerTask {
                 RunnerRequest::PreloadRouteBackends(backends) => {
                     self.endpoints.route_announcers.preloaded_backends = backends;
                 }
-                RunnerRequest::SetRivalRoutes(rivals) => self.apply_rival_routes(rivals),
+                RunnerRequest::SetRemotePrefixes(remote) => self.apply_remote_prefixes(remote),
                 RunnerRequest::Shutdown(reply) => shutdown_reply = Some(reply),
             }
         }

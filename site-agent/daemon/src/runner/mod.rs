@@ -72,7 +72,7 @@ pub use self::dns::DnsStatus;
 use tierce_api::control::{BorrowersView, ResourceView, RouteView};
 use tierce_api::finding::Finding;
 use tierce_cluster::observation::tickets::UnrecoverableReason;
-use tierce_config::{Config, TicketConfig};
+use tierce_config::{Config, RouteConfig, TicketConfig};
 pub use tierce_enforcement::runner::RunPhase;
 use tierce_executor::protection::ProtectionAssessment;
 use tierce_lender::Lender;
@@ -93,7 +93,7 @@ pub use stop_ticket::{StopTicketError, stop_ticket};
 use crate::backend::{self, SiteBackend};
 use crate::clock;
 use crate::data::driver;
-use crate::endpoint_report::RivalRoutes;
+use crate::endpoint_report::RemotePrefixes;
 use crate::routes::PreloadedBackends;
 
 /// The part of a ticket's policy that decides when another site may take over.
@@ -265,6 +265,8 @@ pub struct LocalTicketStatus {
     /// Why the last reload has left the old endpoints in force.
     pub endpoint_reload_error: Option<String>,
     pub routes: Vec<RouteView>,
+    /// The settings in force for each of `routes`. They can be older than the last reload.
+    pub route_settings: Vec<RouteConfig>,
     pub dns: DnsStatus,
     pub borrowers: Option<BorrowersView>,
 }
@@ -381,7 +383,7 @@ pub(crate) enum RunnerRequest {
     TicketStatus(String, oneshot::Sender<Option<LocalTicketStatus>>),
     Reconfigure(Vec<TicketConfig>, Timing),
     PreloadRouteBackends(PreloadedBackends),
-    SetRivalRoutes(BTreeMap<String, RivalRoutes>),
+    SetRemotePrefixes(BTreeMap<String, RemotePrefixes>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -475,8 +477,9 @@ impl RunnerHandle {
         self.send_request(RunnerRequest::PreloadRouteBackends(backends));
     }
 
-    pub(crate) fn set_rival_routes(&self, by_ticket: BTreeMap<String, RivalRoutes>) {
-        self.send_request(RunnerRequest::SetRivalRoutes(by_ticket));
+    /// The runner announces no standby route before the first call.
+    pub fn set_remote_prefixes(&self, by_ticket: BTreeMap<String, RemotePrefixes>) {
+        self.send_request(RunnerRequest::SetRemotePrefixes(by_ticket));
     }
 
     /// Stops the runner. Running resources are left to the guard, which stops them when the lease

@@ -445,6 +445,7 @@ impl RunnerTask {
             }),
             endpoint_reload_error: entry.endpoint_reload_finding().map(|finding| finding.text),
             routes: self.endpoints.route_views(&entry.settings),
+            route_settings: entry.settings.routes.clone(),
             dns: self.dns_names.status(index),
             borrowers: entry.borrowers_view(),
         }

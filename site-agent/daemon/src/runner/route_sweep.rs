@@ -8,27 +8,25 @@ use tierce_ticket::time::HolderTime;
 
 use super::RunPhase;
 use super::event_loop::RunnerTask;
-use crate::endpoint_report::RivalRoutes;
+use crate::endpoint_report::RemotePrefixes;
 
 const ROUTE_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 impl RunnerTask {
     /// Corrects the standby routes at once, because the sweep waits for the end of the grace.
-    pub(super) fn apply_rival_routes(&mut self, mut rivals: BTreeMap<String, RivalRoutes>) {
+    pub(super) fn apply_remote_prefixes(&mut self, by_ticket: BTreeMap<String, RemotePrefixes>) {
+        let settings = self.tickets.iter().map(|entry| &entry.settings);
+        let routes = settings.flat_map(|s| s.routes.iter().map(|route| (s.name.as_str(), route)));
+        let routes: Vec<_> = routes.collect();
         let announcers = &mut self.endpoints.route_announcers;
-        for entry in self.tickets.iter().filter(|entry| !entry.settings.routes.is_empty()) {
-            let (settings, machine) = (&entry.settings, &entry.state_machine);
-            let rivals = rivals.remove(&settings.name).unwrap_or_default();
-            let changed = announcers.set_rival_routes(&settings.name, &settings.routes, rivals);
-            if !machine.should_run() && machine.phase() == RunPhase::Stopped {
-                for route in changed {
-                    announcers.ensure_withdrawn(&settings.name, route);
-                }
+        for (ticket, route) in announcers.set_remote_prefixes(&routes, by_ticket) {
+            let Some(&index) = self.index_by_name.get(ticket) else { continue };
+            let machine = &self.tickets[index].state_machine;
+            // Only the built-in speaker has standby routes, and it inherits no holder's route.
+            let is_idle = matches!(machine.phase(), RunPhase::Probing | RunPhase::Stopped);
+            if is_idle && !machine.should_run() {
+                announcers.ensure_withdrawn(ticket, route);
             }
-        }
-        // A reload can give the remaining tickets their first routes.
-        for (ticket, rivals) in rivals {
-            announcers.set_rival_routes(&ticket, &[], rivals);
         }
     }
 

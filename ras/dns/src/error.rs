@@ -191,8 +191,8 @@ impl DnsError {
                     "{site} wrote the name for another ticket or cluster, with term {term}"
                 );
                 let remedy = remedy!(
-                    "once only {ticket} has the name, delete the TXT at {record} (no downtime), \
-                     or get a newer term: {}",
+                    "once only {ticket} has the name, {} (no downtime), or get a newer term: {}",
+                    delete_fence_remedy(record),
                     Tierce::TicketsMove(&ticket, &"SITE")
                 );
                 Diagnosis::new(cause)
@@ -220,7 +220,10 @@ impl Diagnose for DnsError {
             Self::FenceUnreadable { name, reason } => {
                 Diagnosis::new(format!("the fence record {name} is not readable ({reason})"))
                     .with_effect("nothing was written")
-                    .with_remedy(remedy!("look at it with `dig TXT {name}` and delete it"))
+                    .with_remedy(remedy!(
+                        "look at it with `dig TXT {name}`, and {}",
+                        delete_fence_remedy(name)
+                    ))
             }
             Self::OutcomeUnknown { server } => Diagnosis::new(format!(
                 "the answer of {server} to an update was lost and could not be read back \
@@ -335,7 +338,10 @@ impl Diagnose for DnsError {
                 "the fence record {record} has term {term}, which this cluster has not granted"
             ))
             .with_effect("the name server would refuse the next holder")
-            .with_remedy(remedy!("if no other cluster uses the name, delete the TXT at {record}")),
+            .with_remedy(remedy!(
+                "if no other cluster uses the name, {}",
+                delete_fence_remedy(record)
+            )),
             Self::InvalidInput { reason: description } => Diagnosis::new(description)
                 .with_effect("nothing was sent")
                 .with_remedy(remedy!("correct the configuration")),
@@ -390,8 +396,13 @@ impl TsigFault {
     }
 }
 
+/// The name may also have the TXT values of others. See `fence::is_foreign_value`.
+fn delete_fence_remedy(record: &str) -> Remedy {
+    remedy!("delete only TXT \"v=NUMBER ...\" at {record}")
+}
+
 fn stale_fence_remedy(record: &str) -> Remedy {
-    remedy!("if that term is from another ticket or cluster, delete the TXT at {record}")
+    remedy!("if that term is from another ticket or cluster, {}", delete_fence_remedy(record))
 }
 
 fn rcode_remedy(code: ResponseCode) -> &'static str {
@@ -417,5 +428,25 @@ fn route53_remedy(code: &str) -> &'static str {
         "NoSuchHostedZone" => "compare hosted-zone with: aws route53 list-hosted-zones",
         "Throttling" | "PriorRequestNotComplete" => "repeat, and see what else calls Route 53",
         _ => "compare zone and name with: aws route53 list-resource-record-sets",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedies_spare_foreign_txt_values() {
+        let (term, site) = (DnsTerm(5), SiteName::new("a").unwrap());
+        for error in [
+            DnsError::Superseded { record: "n".into(), term, site: site.clone() },
+            DnsError::TermConflict { record: "n".into(), term, site },
+            DnsError::ForeignFence { record: "n".into(), term },
+            DnsError::FenceUnreadable { name: "n".into(), reason: String::new() },
+        ] {
+            for text in [error.to_string(), error.diagnose_for_holder("web").to_string()] {
+                assert!(text.contains("delete only TXT \"v=NUMBER ...\" at n"), "{text}");
+            }
+        }
     }
 }

@@ -39,6 +39,7 @@ pub mod key;
 pub mod key_file;
 pub mod limits;
 mod message;
+mod pool;
 pub mod preflight;
 pub mod probe;
 pub mod propagation;

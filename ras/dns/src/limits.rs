@@ -11,10 +11,16 @@ pub const MAX_UDP_RESPONSE_BYTES: u16 = 1_232;
 /// The receive buffer for UDP. It fits any datagram, so nothing is silently truncated.
 pub const UDP_BUFFER_BYTES: usize = 65_535;
 
-/// The longest wait for one TCP exchange. If an update times out, the fence record is read back to
+/// The longest silence in a TCP exchange. If an update times out, the fence record is read back to
 /// learn its outcome. The timeout must leave time for that within the caller's deadline, yet exceed
 /// a slow journal write at the name server.
 pub const TCP_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For each name server. Up to this many names have a connection each, and cannot delay each other.
+pub const MAX_CHECK_CONNECTIONS: usize = 4;
+
+/// For each name server. Together with those for checks, they fit BIND's listen queue of 10.
+pub const MAX_UPDATE_CONNECTIONS: usize = 6;
 
 /// An update is retried if it loses a race or its response is lost. A lost race means that another
 /// writer has succeeded, so even if four sites write at once, each loses at most three times. The

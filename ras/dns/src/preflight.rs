@@ -20,6 +20,7 @@ use crate::fence::{CompareAndSwapOutcome, DnsTerm};
 use crate::hosted_zone::{Credentials, HostedZone};
 use crate::limits::{CLOCK_SKEW_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
 use crate::message::{build_test_update, read_records, send_query};
+use crate::pool::TrafficClass;
 use crate::propagation::{ServedRecords, format_client_delay, query_served_records};
 use crate::refusal::extract_soa;
 use crate::rfc2136::{require_no_cname, send_test_update};
@@ -146,7 +147,9 @@ async fn check_name_server(
     let error = |check_name| {
         move |error: DnsError| CheckResult::from_error(check_name, Severity::Error, &error)
     };
-    let opened = DnsConnection::connect(server, primary.tsig_key.clone(), deadline).await;
+    let opened =
+        DnsConnection::connect(server, primary.tsig_key.clone(), TrafficClass::Check, deadline)
+            .await;
     let mut stream = opened.map_err(error("reach"))?;
     let response = match send_query(&mut stream, &names.zone, RecordType::SOA, deadline).await {
         Ok(response) => response,

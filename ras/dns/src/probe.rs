@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::DnsError;
 use crate::limits::{MAX_MISMATCHED_RESPONSES, MAX_UDP_RESPONSE_BYTES, UDP_BUFFER_BYTES};
+use crate::pool::TrafficClass;
 use crate::transport::{DnsConnection, ExchangeError};
 
 /// A response that has passed the anti-spoofing checks.
@@ -162,9 +163,13 @@ async fn exchange_tcp(
     request: &Message,
     deadline: Instant,
 ) -> Result<Message, DnsError> {
-    let mut stream = DnsConnection::connect(server, None, deadline).await?;
+    let mut stream = DnsConnection::connect(server, None, TrafficClass::Check, deadline).await?;
     let response = match stream.exchange(request.clone(), deadline).await {
-        Ok(response) => response,
+        Ok(mut response) => {
+            // The connection has checked the id, but may have used another one.
+            response.metadata.id = request.id;
+            response
+        }
         Err(ExchangeError::ResponseLost) => {
             return Err(DnsError::NoResponse { server: server.into() });
         }

@@ -11,6 +11,7 @@ use crate::message::{
     ObservedFence, add_prerequisite, build_fence_template, build_test_update,
     build_update_template, fence_txt_record, read_fence, read_records, send_query,
 };
+use crate::pool::TrafficClass;
 use crate::propagation::ServedRecords;
 use crate::refusal::{UpdateFailure, classify_update_failure, diagnose_refusal};
 use crate::settings::{NameServer, Settings, ValidatedNames};
@@ -19,9 +20,9 @@ use crate::transport::{DnsConnection, ExchangeError};
 #[derive(Debug)]
 pub(crate) struct Rfc2136Updater {
     server: NameServer,
-    /// The connection is taken out for each exchange, and put back after the response. A cancelled
-    /// call thus drops it, so that a half-read response cannot confuse the next call.
+    /// Keeps the connection open between calls.
     connection: Option<DnsConnection>,
+    update_class: TrafficClass,
     /// The next update message, still without its new fence record. Its prerequisite is the fence
     /// record from the last read.
     update_template: Option<Message>,
@@ -29,7 +30,7 @@ pub(crate) struct Rfc2136Updater {
 
 impl Rfc2136Updater {
     pub(crate) fn new(server: NameServer) -> Self {
-        Self { server, connection: None, update_template: None }
+        Self { server, connection: None, update_class: TrafficClass::Update, update_template: None }
     }
 
     pub(crate) async fn read_fence_and_build_update(
@@ -38,8 +39,10 @@ impl Rfc2136Updater {
         names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<Option<FenceRecord>, ExchangeError> {
-        let mut stream =
-            self.take_or_open_connection(deadline).await.map_err(ExchangeError::Failed)?;
+        let mut stream = self
+            .take_or_open_connection(self.update_class, deadline)
+            .await
+            .map_err(ExchangeError::Failed)?;
         let observed = read_fence(&mut stream, names, deadline).await?;
         self.connection = Some(stream);
         self.update_template = Some(build_update_template(settings, names, &observed));
@@ -52,8 +55,10 @@ impl Rfc2136Updater {
         names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<ObservedFence, ExchangeError> {
-        let mut stream =
-            self.take_or_open_connection(deadline).await.map_err(ExchangeError::Failed)?;
+        let mut stream = self
+            .take_or_open_connection(self.update_class, deadline)
+            .await
+            .map_err(ExchangeError::Failed)?;
         let observed = read_fence(&mut stream, names, deadline).await?;
         self.connection = Some(stream);
         self.update_template = Some(build_fence_template(names, &observed, observed.ttl()));
@@ -72,7 +77,7 @@ impl Rfc2136Updater {
         let Some(mut message) = self.update_template.take() else {
             return Ok(CompareAndSwapOutcome::RaceLost);
         };
-        let mut stream = self.take_or_open_connection(deadline).await?;
+        let mut stream = self.take_or_open_connection(self.update_class, deadline).await?;
         message.add_authority(fence_txt_record(names, settings.ttl, fence));
         let outcome =
             match stream.exchange(message, deadline).await.map_err(classify_update_failure) {
@@ -87,6 +92,7 @@ impl Rfc2136Updater {
                     code => return Err(diagnose_refusal(&mut stream, names, code, deadline).await),
                 },
                 Err(UpdateFailure::OutcomeUnknown) => {
+                    self.update_class = TrafficClass::Retry;
                     return Ok(CompareAndSwapOutcome::ResponseLost);
                 }
                 Err(UpdateFailure::Refused(code)) => {
@@ -103,8 +109,10 @@ impl Rfc2136Updater {
         names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<ServedRecords, ExchangeError> {
-        let mut stream =
-            self.take_or_open_connection(deadline).await.map_err(ExchangeError::Failed)?;
+        let mut stream = self
+            .take_or_open_connection(TrafficClass::Check, deadline)
+            .await
+            .map_err(ExchangeError::Failed)?;
         let served = read_records(&mut stream, names, deadline).await?;
         self.connection = Some(stream);
         Ok(served)
@@ -115,20 +123,26 @@ impl Rfc2136Updater {
         names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<(), DnsError> {
-        let mut stream = self.take_or_open_connection(deadline).await?;
+        let mut stream = self.take_or_open_connection(TrafficClass::Check, deadline).await?;
         send_test_update(&mut stream, names, build_test_update(names), deadline).await?;
         require_no_cname(&mut stream, names, deadline).await
     }
 
     async fn take_or_open_connection(
         &mut self,
+        class: TrafficClass,
         deadline: Instant,
     ) -> Result<DnsConnection, DnsError> {
-        match self.connection.take().filter(DnsConnection::is_reusable) {
+        match self.connection.take().filter(|stream| stream.is_reusable_for(class)) {
             Some(stream) => Ok(stream),
             None => {
-                DnsConnection::connect(self.server.address, self.server.tsig_key.clone(), deadline)
-                    .await
+                DnsConnection::connect(
+                    self.server.address,
+                    self.server.tsig_key.clone(),
+                    class,
+                    deadline,
+                )
+                .await
             }
         }
     }

@@ -1,22 +1,21 @@
-//! One TCP connection to a name server. Each exchange has a deadline, and is signed if there is a
-//! key.
+//! One user's share of a TCP connection to a name server. Each exchange has a deadline, and is
+//! signed if there is a key.
 //!
 //! Errors distinguish *not sent* from *sent, but the response was lost*. Only in the first case can
 //! a caller be sure that nothing was written.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use hickory_proto::op::{Message, MessageType, ResponseCode};
+use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::TSIG;
 use hickory_proto::rr::rdata::tsig::TsigError;
 use tierce_sys::clock::unix_time;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::error::{DnsEndpoint, DnsError, TsigFault};
 use crate::key::TsigKey;
-use crate::limits::TCP_EXCHANGE_TIMEOUT;
+use crate::pool::{Pipeline, TrafficClass};
 
 /// Returns the wall-clock time that TSIG signatures need. It can jump, so it must not be used for
 /// deadlines.
@@ -35,7 +34,8 @@ pub(crate) enum ExchangeError {
 #[derive(Debug)]
 pub(crate) struct DnsConnection {
     server: SocketAddr,
-    tcp: TcpStream,
+    class: TrafficClass,
+    pipeline: Arc<Pipeline>,
     tsig_key: Option<TsigKey>,
     /// Positive if the server's clock is ahead of ours. Taken from its last TSIG record.
     clock_skew_secs: Option<i64>,
@@ -56,17 +56,12 @@ impl DnsConnection {
     pub(crate) async fn connect(
         server: SocketAddr,
         key: Option<TsigKey>,
+        class: TrafficClass,
         deadline: Instant,
     ) -> Result<Self, DnsError> {
         let unreachable = |reason: String| DnsError::Unreachable { server: server.into(), reason };
-        let exchange_deadline = deadline.min(Instant::now() + TCP_EXCHANGE_TIMEOUT);
-        let tcp = timeout_at(exchange_deadline, TcpStream::connect(server))
-            .await
-            .map_err(|_| unreachable("connection timed out".into()))?
-            .map_err(|error| unreachable(error.to_string()))?;
-        // Each round trip carries one small request, so Nagle's algorithm would only add latency.
-        tcp.set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
-        Ok(Self { server, tcp, tsig_key: key, clock_skew_secs: None })
+        let pipeline = Pipeline::acquire(server, class, deadline).await.map_err(unreachable)?;
+        Ok(Self { server, class, pipeline, tsig_key: key, clock_skew_secs: None })
     }
 
     pub(crate) fn server_addr(&self) -> SocketAddr {
@@ -77,19 +72,37 @@ impl DnsConnection {
         self.clock_skew_secs
     }
 
-    pub(crate) fn is_reusable(&self) -> bool {
-        // No request is outstanding, so pending data or EOF makes the connection unusable.
-        let read_result = self.tcp.try_read(&mut [0]);
-        read_result.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    pub(crate) fn is_reusable_for(&self, class: TrafficClass) -> bool {
+        self.class == class && self.pipeline.is_reusable()
     }
 
-    /// Signs and sends `request`, then reads and authenticates the response.
+    /// Signs and sends `request`, then reads and authenticates the response. If a shared
+    /// connection loses a request that changes nothing, repeats it over an unshared one.
     pub(crate) async fn exchange(
+        &mut self,
+        request: Message,
+        deadline: Instant,
+    ) -> Result<Message, ExchangeError> {
+        let is_repeatable = self.class == TrafficClass::Check || request.op_code == OpCode::Query;
+        match self.exchange_once(request.clone(), deadline).await {
+            Err(ExchangeError::ResponseLost)
+                if is_repeatable && self.pipeline.was_shared() && Instant::now() < deadline => {}
+            result => return result,
+        }
+        let unshared = Pipeline::acquire(self.server, TrafficClass::Retry, deadline).await;
+        self.pipeline = unshared.map_err(|_| ExchangeError::ResponseLost)?;
+        self.exchange_once(request, deadline).await
+    }
+
+    async fn exchange_once(
         &mut self,
         mut request: Message,
         deadline: Instant,
     ) -> Result<Message, ExchangeError> {
         let invalid = |reason: String| ExchangeError::Failed(DnsError::InvalidInput { reason });
+        let (id, receiver) =
+            self.pipeline.reserve_id(request.id).ok_or(ExchangeError::ResponseLost)?;
+        request.metadata.id = id;
         if let Some(key) = &self.tsig_key {
             request
                 .finalize(key.signer(), unix_now_secs())
@@ -103,23 +116,12 @@ impl DnsConnection {
         let mut framed = length.to_be_bytes().to_vec();
         framed.extend_from_slice(&bytes);
 
-        let exchange_deadline = deadline.min(Instant::now() + TCP_EXCHANGE_TIMEOUT);
-        let Ok(Ok(response)) = timeout_at(exchange_deadline, self.exchange_frame(&framed)).await
-        else {
-            return Err(ExchangeError::ResponseLost);
-        };
+        let response = self.pipeline.exchange(&framed, receiver, deadline).await;
+        let response = response.ok_or(ExchangeError::ResponseLost)?;
         let (response, skew_secs) =
             parse_response(self.server, self.tsig_key.as_ref(), &request, &response);
         self.clock_skew_secs = skew_secs.or(self.clock_skew_secs);
         response.map_err(ExchangeError::Failed)
-    }
-
-    async fn exchange_frame(&mut self, framed: &[u8]) -> std::io::Result<Vec<u8>> {
-        self.tcp.write_all(framed).await?;
-        let length = self.tcp.read_u16().await?;
-        let mut response = vec![0; usize::from(length)];
-        self.tcp.read_exact(&mut response).await?;
-        Ok(response)
     }
 }
 

@@ -104,6 +104,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "slow-client",
                     "frr-prefix",
                     "name-move",
+                    "many-names",
                     "bgp-reload",
                     "bgp-conflict",
                     "bridge-port",

@@ -84,7 +84,10 @@ async fn fence_of_an_earlier_cluster_fails_the_test_and_is_named() {
         assert_eq!(names_record, is_foreign.then_some(true), "{findings:#?}");
     }
     let error = server.signed_update(1, 7).apply(test_deadline()).await.unwrap_err().to_string();
-    assert!(error.ends_with("delete the TXT at _ticket.www.demo.test."), "{error}");
+    assert!(
+        error.ends_with("delete only TXT \"v=NUMBER ...\" at _ticket.www.demo.test."),
+        "{error}"
+    );
 }
 
 /// PowerDNS is left out, because it authorizes a key for the whole zone.

@@ -12,8 +12,9 @@ use crate::status::{Columns, ServerStatus};
 
 /// The account that the set-up creates. It identifies a connection to a copy that was removed.
 const REPLICATION_USER: &str = "tierce";
-/// The longest `MASTER_DELAY`, 68 years. It outlasts a restart, and makes `START SLAVE` harmless.
-const DISABLING_DELAY: &str = "2147483647";
+/// The longest `MASTER_DELAY`, 68 years. A disabled connection has this minus the operator's delay.
+/// That outlasts a restart, makes `START SLAVE` harmless, and keeps the operator's value.
+const MAX_DELAY_SECS: u32 = 2_147_483_647;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ForeignConnection {
@@ -21,16 +22,22 @@ pub(crate) struct ForeignConnection {
     pub quoted_name: String,
     pub is_applying: bool,
     is_disabled: bool,
+    /// The operator's `MASTER_DELAY`, also while the connection is disabled.
+    delay_secs: u32,
 }
 
 impl ForeignConnection {
+    pub(crate) fn disabling_delay_secs(&self) -> u32 {
+        MAX_DELAY_SECS - self.delay_secs
+    }
+
     pub(crate) fn warning(&self, is_read_only: bool) -> String {
-        let name = &self.quoted_name;
+        let (name, delay) = (&self.quoted_name, self.delay_secs);
         let advice = match (is_read_only, self.is_disabled) {
             (true, true) => "is disabled at this standby".to_owned(),
             (true, false) => "blocks a takeover; reseed the copy if it has run here".to_owned(),
             (false, true) => {
-                format!("awaits CHANGE MASTER {name} TO MASTER_DELAY = 0; START SLAVE {name}")
+                format!("awaits CHANGE MASTER {name} TO MASTER_DELAY = {delay}; START SLAVE {name}")
             }
             (false, false) => "does not follow the ticket".to_owned(),
         };
@@ -88,10 +95,13 @@ impl Connections {
         if leads_to_copy || row.text("Master_User") == REPLICATION_USER {
             append_columns(&mut self.own, row);
         } else {
+            let delay = row.number::<u32>("SQL_Delay").unwrap_or(0);
+            let is_disabled = delay > MAX_DELAY_SECS / 2;
             self.foreign.push(ForeignConnection {
                 quoted_name: quote(name),
                 is_applying: row.text("Slave_SQL_Running") == "Yes",
-                is_disabled: row.text("SQL_Delay") == DISABLING_DELAY,
+                is_disabled,
+                delay_secs: if is_disabled { MAX_DELAY_SECS.saturating_sub(delay) } else { delay },
             });
         }
     }
@@ -113,8 +123,8 @@ impl Session {
         &mut self,
         connection: &ForeignConnection,
     ) -> Result<()> {
-        let name = &connection.quoted_name;
-        let delay = format!("change master {name} to master_delay = {DISABLING_DELAY}");
+        let (name, seconds) = (&connection.quoted_name, connection.disabling_delay_secs());
+        let delay = format!("change master {name} to master_delay = {seconds}");
         self.run(&[&format!("stop slave {name}"), &delay]).await.map(drop)
     }
 

@@ -60,16 +60,23 @@ impl RemoteServer<'_> {
     }
 
     async fn dump_into(&self, target: &Settings) -> Result<()> {
+        // `--compact` omits the dump's header, whose `sql_mode` would turn invalid dates into zero.
+        // The options after it restore the statements that it also omits.
         const DUMP_OPTIONS: &str = "--all-databases --single-transaction --gtid --master-data \
             --routines --events --dump-history --hex-blob --max-allowed-packet=1G \
-            --default-character-set=utf8mb4";
-        const LOAD_SETTINGS: &str = "sql_log_bin = 0, enforce_storage_engine = null";
+            --default-character-set=utf8mb4 --compact --add-drop-table --add-locks --disable-keys";
+        // The load validates nothing, because it must accept whatever the primary has stored.
+        const LOAD_SETTINGS: &str = "sql_log_bin = 0, enforce_storage_engine = null, \
+            sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', check_constraint_checks = 0, \
+            foreign_key_checks = 0, unique_checks = 0, time_zone = '+00:00', sql_notes = 0, \
+            names utf8mb4";
         let (reader, writer) = std::io::pipe()?;
         let mut dump = self.tool("mariadb-dump")?;
         dump.args(DUMP_OPTIONS.split(' ')).args(["--where", SELECT_LIMIT_GUARD]).stdout(writer);
         let mut load = Command::new("mariadb");
         load.args(["--no-defaults", "--binary-mode", "--batch", "--max-allowed-packet=1G"])
             .args(["--skip-print-query-on-error", "--user", &target.user])
+            .arg("--default-character-set=utf8mb4")
             .arg(format!("--init-command={SESSION_SETTINGS}, {LOAD_SETTINGS}"))
             .arg(path_option("socket", &target.socket))
             .stdin(reader)

@@ -36,6 +36,9 @@ pub(crate) const DUMP_PROBLEMS: &str = "select
         concat('only InnoDB is supported, and ', table_schema, '.', table_name, ' uses ', engine)
         problem from information_schema.tables where engine <> 'InnoDB'
         and table_schema not in ('mysql', 'sys', 'information_schema', 'performance_schema')
+    union select concat('a dump omits sys.', table_name, '; move it to another database')
+        from information_schema.tables where table_schema = 'sys'
+        and table_type not in ('VIEW', 'TEMPORARY') and table_name <> 'sys_config'
     union select concat('a dump rounds FLOAT to six digits; make ', table_schema, '.',
         table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
         join information_schema.tables using (table_schema, table_name)

@@ -120,13 +120,30 @@ fn foreign_connection_is_not_the_source() {
 
 #[test]
 fn stopped_foreign_connection_blocks_a_takeover_unless_disabled() {
-    for (delay, is_blocked) in [("0", true), ("2147483647", false)] {
+    for (delay, is_blocked) in
+        [("0", true), ("3600", true), ("2147480047", false), ("2147483647", false)]
+    {
         let mut connections = Connections::default();
         connections.push_row(&parse_columns(&format!("SQL_Delay={delay}")), &[]);
         let columns = parse_columns(&format!("{PRIMARY};{STANDBY}"));
         let mut status = ServerStatus::parse(&columns).unwrap();
         status.foreign_connections = connections.foreign;
         assert_eq!(status.ensure_no_errant_connection().is_err(), is_blocked);
+    }
+}
+
+#[test]
+fn disabled_connection_keeps_the_operators_delay() {
+    let read_connection = |delay: u32| {
+        let mut connections = Connections::default();
+        connections.push_row(&parse_columns(&format!("SQL_Delay={delay}")), &[]);
+        connections.foreign.remove(0)
+    };
+    for delay in [0, 3600] {
+        let disabling_delay = read_connection(delay).disabling_delay_secs();
+        let disabled = read_connection(disabling_delay);
+        assert!(disabled.warning(false).contains(&format!("MASTER_DELAY = {delay};")));
+        assert_eq!(disabled.disabling_delay_secs(), disabling_delay);
     }
 }
 

@@ -21,6 +21,7 @@ macro_rules! script_event {
     ($name:literal, $budget:expr) => {
         OperationalEvent {
             name: $name,
+            boot_lock: None,
             max_cost: $budget,
             action: |cluster, holder| run_script(cluster, holder, $name),
         }

@@ -43,8 +43,18 @@ const MONITOR_RECOVERY_BUDGET: MaxEventCost = MaxEventCost {
     ..RESTART_BUDGET
 };
 
+/// Orders the boots of the set-ups that share a host. The year takes no such lock.
+#[derive(Clone, Copy)]
+pub(super) enum BootLock {
+    /// The event boots machines while the service runs.
+    Shared,
+    /// The load of another set-up's boot would count as this event's outage.
+    Exclusive,
+}
+
 pub(super) struct OperationalEvent {
     pub(super) name: &'static str,
+    pub(super) boot_lock: Option<BootLock>,
     pub(super) max_cost: MaxEventCost,
     /// The second argument is the machine that runs the service.
     pub(super) action: fn(&Cluster<'_>, &Machine) -> Result<()>,
@@ -53,58 +63,93 @@ pub(super) struct OperationalEvent {
 pub(super) const OPERATIONAL_EVENTS: &[OperationalEvent] = &[
     OperationalEvent {
         name: "reboot-others",
+        boot_lock: Some(BootLock::Shared),
         max_cost: NO_IMPACT_BUDGET,
         action: reboot_non_holders,
     },
     OperationalEvent {
         name: "reboot-holder",
+        boot_lock: Some(BootLock::Exclusive),
         max_cost: RESTART_BUDGET,
         action: |_, holder| holder.reboot(),
     },
-    OperationalEvent { name: "move", max_cost: RESTART_BUDGET, action: move_ticket },
+    OperationalEvent {
+        name: "move",
+        boot_lock: None,
+        max_cost: RESTART_BUDGET,
+        action: move_ticket,
+    },
     OperationalEvent {
         name: "busy-move",
+        boot_lock: None,
         max_cost: SLOW_RESTART_BUDGET,
         action: move_with_busy_client,
     },
     OperationalEvent {
         name: "slow-stop",
+        boot_lock: None,
         max_cost: SLOW_RESTART_BUDGET,
         action: move_with_slow_stop,
     },
     OperationalEvent {
         name: "upgrade-others",
+        boot_lock: None,
         max_cost: ZERO_OUTAGE_BUDGET,
         action: upgrade_others,
     },
     OperationalEvent {
         name: "upgrade-holder",
+        boot_lock: None,
         max_cost: ZERO_OUTAGE_BUDGET,
         action: upgrade_holder,
     },
     OperationalEvent {
         name: "agent-restart",
+        boot_lock: None,
         max_cost: ZERO_OUTAGE_BUDGET,
         action: |cluster, holder| {
             holder.run_logged(cluster.setup.product.restart_command()).map(drop)
         },
     },
-    OperationalEvent { name: "upgrade-service", max_cost: RESTART_BUDGET, action: upgrade_service },
-    OperationalEvent { name: "agent-crash", max_cost: ZERO_OUTAGE_BUDGET, action: crash_agent },
+    OperationalEvent {
+        name: "upgrade-service",
+        boot_lock: None,
+        max_cost: RESTART_BUDGET,
+        action: upgrade_service,
+    },
+    OperationalEvent {
+        name: "agent-crash",
+        boot_lock: None,
+        max_cost: ZERO_OUTAGE_BUDGET,
+        action: crash_agent,
+    },
     OperationalEvent {
         name: "service-crash",
+        boot_lock: None,
         max_cost: MONITOR_RECOVERY_BUDGET,
         action: crash_service,
     },
     OperationalEvent {
         name: "reload-firewall",
+        boot_lock: None,
         max_cost: NO_IMPACT_BUDGET,
         action: reload_firewall,
     },
-    OperationalEvent { name: "reload-network", max_cost: NO_IMPACT_BUDGET, action: reload_network },
-    OperationalEvent { name: "frozen-disk", max_cost: NO_IMPACT_BUDGET, action: freeze_disk },
+    OperationalEvent {
+        name: "reload-network",
+        boot_lock: None,
+        max_cost: NO_IMPACT_BUDGET,
+        action: reload_network,
+    },
+    OperationalEvent {
+        name: "frozen-disk",
+        boot_lock: None,
+        max_cost: NO_IMPACT_BUDGET,
+        action: freeze_disk,
+    },
     OperationalEvent {
         name: "brief-partition",
+        boot_lock: None,
         max_cost: BRIEF_PARTITION_BUDGET,
         action: partition_briefly,
     },

@@ -16,7 +16,7 @@ use std::fs::{self, File};
 use anyhow::{Context as _, Result, ensure};
 use tierce_tests::random::Random;
 
-use self::events::{OPERATIONAL_EVENTS, OperationalEvent};
+use self::events::{BootLock, OPERATIONAL_EVENTS, OperationalEvent};
 use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup, OPT_IN_SETUP, STORE_SETUPS};
 use self::witness::ClusterWitness;
 use crate::find_by_name;
@@ -99,10 +99,10 @@ pub(crate) fn run_events_on_setup(
         for event in options.build_event_sequence()? {
             boot_lock.unlock()?;
             let (cost, recovery) = witness.measure_cost(event.name, |holder| {
-                match event.name {
-                    "reboot-others" => boot_lock.lock_shared()?,
-                    "reboot-holder" => boot_lock.lock()?,
-                    _ => {}
+                match event.boot_lock {
+                    Some(BootLock::Shared) => boot_lock.lock_shared()?,
+                    Some(BootLock::Exclusive) => boot_lock.lock()?,
+                    None => {}
                 }
                 (event.action)(cluster, holder)
             })?;

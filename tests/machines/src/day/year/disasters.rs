@@ -16,11 +16,13 @@ const DISASTER_DURATION: Duration = Duration::from_secs(30);
 pub(super) const DISASTERS: &[OperationalEvent] = &[
     OperationalEvent {
         name: "site-power-cut",
+        boot_lock: None,
         max_cost: RESTART_BUDGET,
         action: |cluster, holder| cut_power(&cluster.split_by_site(holder).0),
     },
     OperationalEvent {
         name: "site-partition",
+        boot_lock: None,
         max_cost: RESTART_BUDGET,
         action: |cluster, holder| {
             let site = format_ports(&cluster.split_by_site(holder).0);
@@ -29,16 +31,19 @@ pub(super) const DISASTERS: &[OperationalEvent] = &[
     },
     OperationalEvent {
         name: "holder-power-cut",
+        boot_lock: None,
         max_cost: MaxEventCost { machine_resets: 1, ..RESTART_BUDGET },
         action: |_, holder| cut_power(&[holder]),
     },
     OperationalEvent {
         name: "standby-power-cut",
+        boot_lock: None,
         max_cost: NO_IMPACT_BUDGET,
         action: |cluster, holder| cut_power(&cluster.split_by_site(holder).1),
     },
     OperationalEvent {
         name: "arbitrator-power-cut",
+        boot_lock: None,
         max_cost: NO_IMPACT_BUDGET,
         action: |cluster, _| {
             cut_power(&[crate::find_by_name(cluster.machines, "third", |machine| &machine.name)?])
@@ -46,6 +51,7 @@ pub(super) const DISASTERS: &[OperationalEvent] = &[
     },
     OperationalEvent {
         name: "site-link-cut",
+        boot_lock: None,
         max_cost: NO_IMPACT_BUDGET,
         action: |cluster, holder| {
             let (active, standby) = cluster.split_by_site(holder);

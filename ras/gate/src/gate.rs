@@ -48,7 +48,7 @@ pub enum ShutPolicy {
     Reject,
     /// Drops what this host receives or sends, but lets it forward packets, so that its containers
     /// reach the holder. A service to which this host routes the address is then not gated.
-    /// Turns connection tracking on, to drop the packets that get the source address by NAT.
+    /// Turns connection tracking on, to drop the packets that NAT translates from or to it.
     Forward,
 }
 

@@ -20,7 +20,8 @@
 //! For the addresses in `forwarded`, `prerouting` leaves the decision to `input`, and `postrouting`
 //! jumps to the chain `forwarding`. That chain accepts a packet unless NAT gave it that source
 //! address. It is empty until an address needs it, because its rules turn connection tracking on.
-//! An empty chain accepts nothing, so the packet returns and is dropped.
+//! An empty chain accepts nothing, so the packet returns and is dropped. The chain `translated`
+//! comes with those rules. It runs after destination NAT, which hides the address from `input`.
 //!
 //! Attribute numbers are those of `linux/netfilter/nf_tables.h`.
 
@@ -37,7 +38,9 @@ pub(crate) const SELF_TEST_SET_NAME: &str = "probe";
 /// adopt the table. A new version shuts the addresses of a holder that upgrades.
 pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout3";
 const FORWARDING_CHAIN_NAME: &str = "forwarding";
-pub(crate) const FORWARDING_RULE_COUNT: usize = 3;
+const TRANSLATED_CHAIN_NAME: &str = "translated";
+const FORWARDING_CHAIN_NAMES: [&str; 2] = [FORWARDING_CHAIN_NAME, TRANSLATED_CHAIN_NAME];
+pub(crate) const FORWARDING_RULE_COUNT: usize = 7;
 
 const NFTABLES_SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
@@ -239,25 +242,32 @@ impl<'a> NftBatch<'a> {
         self.builder.put_nested(4, fill);
     }
 
-    /// Replaces the other rules too, because an adopted table may lack the chain and the jumps.
     /// The batch fails with `ENOENT` if the table is missing, or if the kernel lacks `nft_ct`.
     pub(crate) fn replace_forwarding_rules(&mut self) {
         let table = TableFamily::Inet;
-        // A missing table needs a repair, which also restores the elements.
-        self.flush_rules(table);
-        self.create_table(table);
-        // Only these pairs rewrite the source. The holder's replies to a masqueraded container
-        // have `IPS_SRC_NAT` too, and must pass.
-        for (direction, status) in
-            [(IP_CT_DIR_ORIGINAL, IPS_SRC_NAT), (IP_CT_DIR_REPLY, IPS_DST_NAT)]
-        {
+        self.add_chain(table, TRANSLATED_CHAIN_NAME, NF_INET_PRE_ROUTING, 300);
+        for chain in FORWARDING_CHAIN_NAMES {
+            self.flush_rules(table);
+            self.builder.put_str(2, chain); // restricts the flush
+        }
+        // A flag's meaning depends on the direction. The holder's replies to a masqueraded
+        // container have `IPS_SRC_NAT` too, and must pass.
+        for (direction, source_flag, destination_flag) in [
+            (IP_CT_DIR_ORIGINAL, IPS_SRC_NAT, IPS_DST_NAT),
+            (IP_CT_DIR_REPLY, IPS_DST_NAT, IPS_SRC_NAT),
+        ] {
             self.append_rule(table, FORWARDING_CHAIN_NAME, |out| {
-                put_conntrack_load(out, NFT_CT_DIRECTION);
-                put_comparison(out, NFT_CMP_EQ, &[direction]);
-                put_conntrack_load(out, NFT_CT_STATUS);
-                put_flag_test(out, status.to_ne_bytes());
+                put_nat_test(out, direction, source_flag);
                 put_counted_verdict(out, 0);
             });
+            for (v6, key) in [(false, NFT_CT_DST_IP), (true, NFT_CT_DST_IP6)] {
+                self.append_rule(table, TRANSLATED_CHAIN_NAME, |out| {
+                    put_nat_test(out, direction, destination_flag);
+                    put_conntrack_load(out, key, Some(direction));
+                    put_shut_test(out, forwarded_set_name(v6), v6);
+                    put_counted_verdict(out, 0);
+                });
+            }
         }
         self.append_rule(table, FORWARDING_CHAIN_NAME, |out| put_counted_verdict(out, 1));
     }
@@ -286,13 +296,7 @@ impl<'a> NftBatch<'a> {
                 }
                 _ => refused_set_name(v6),
             };
-            for (set, inverted) in [(match_set, 0), (open_set_name(v6), 1)] {
-                put_expression(out, "lookup", |out| {
-                    out.put_str(1, set);
-                    out.put_be32(2, 1);
-                    out.put_be32(5, inverted);
-                });
-            }
+            put_shut_test(out, match_set, v6);
             action.encode(out, v6);
         });
     }
@@ -390,6 +394,9 @@ const NFT_CMP_NEQ: u32 = 1;
 const NFT_JUMP: i32 = -3;
 const NFT_CT_DIRECTION: u32 = 1;
 const NFT_CT_STATUS: u32 = 2;
+const NFT_CT_DST_IP: u32 = 20;
+const NFT_CT_DST_IP6: u32 = 22;
+const NF_INET_PRE_ROUTING: u32 = 0;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
 const IPS_SRC_NAT: u32 = 1 << 4;
@@ -403,11 +410,32 @@ fn put_meta_load(out: &mut MessageBuilder, key: u32) {
     });
 }
 
-fn put_conntrack_load(out: &mut MessageBuilder, key: u32) {
+fn put_conntrack_load(out: &mut MessageBuilder, key: u32, direction: Option<u8>) {
     put_expression(out, "ct", |out| {
         out.put_be32(1, 1);
         out.put_be32(2, key);
+        if let Some(direction) = direction {
+            out.put_attr(3, &[direction]);
+        }
     });
+}
+
+fn put_nat_test(out: &mut MessageBuilder, direction: u8, status_flag: u32) {
+    put_conntrack_load(out, NFT_CT_DIRECTION, None);
+    put_comparison(out, NFT_CMP_EQ, &[direction]);
+    put_conntrack_load(out, NFT_CT_STATUS, None);
+    put_flag_test(out, status_flag.to_ne_bytes());
+}
+
+/// Matches if the loaded address is in `match_set`, and is not open.
+fn put_shut_test(out: &mut MessageBuilder, match_set: &str, v6: bool) {
+    for (set, inverted) in [(match_set, 0), (open_set_name(v6), 1)] {
+        put_expression(out, "lookup", |out| {
+            out.put_str(1, set);
+            out.put_be32(2, 1);
+            out.put_be32(5, inverted);
+        });
+    }
 }
 
 fn put_payload_load(out: &mut MessageBuilder, header: u32, offset: u32, len: u32) {
@@ -524,7 +552,7 @@ fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
         TableFamily::Inet => &[
             ChainSpec {
                 name: "prerouting",
-                hook: 0,
+                hook: NF_INET_PRE_ROUTING,
                 priority: -300,
                 matched_field: AddressField::Destination,
                 actions: &[AcceptForwarded, RejectWithReset, RejectWithIcmp, Drop],
@@ -574,7 +602,7 @@ fn address_offset_and_len(table: TableFamily, v6: bool, field: AddressField) -> 
     }
 }
 
-/// Leaves out the rules of the chain `forwarding`.
+/// Leaves out the rules of the chains `forwarding` and `translated`.
 pub(crate) fn expected_rule_count(table: TableFamily) -> usize {
     let families = if table == TableFamily::Inet { 2 } else { 1 };
     chain_specs(table).iter().map(|chain| chain.actions.len() * families).sum()
@@ -624,7 +652,8 @@ pub(crate) fn parse_set_name(body: &[u8]) -> Option<&str> {
 
 pub(crate) fn is_forwarding_rule(body: &[u8]) -> bool {
     let chain = body.get(4..).and_then(|attrs| find_attr(attrs, 2));
-    chain.and_then(|name| name.strip_suffix(&[0])) == Some(FORWARDING_CHAIN_NAME.as_bytes())
+    let chain = chain.and_then(|name| name.strip_suffix(&[0]));
+    FORWARDING_CHAIN_NAMES.iter().any(|name| chain == Some(name.as_bytes()))
 }
 
 /// Yields each address with the time until it expires.

@@ -32,6 +32,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use thiserror::Error;
 
+pub use subnet_route::LostSubnetRoute;
+
 /// When to announce an address, measured from the opening of the gate. Announcements are repeated,
 /// because the first may be lost and switches may be slow.
 pub const ANNOUNCE_SCHEDULE: [Duration; 4] = [
@@ -279,6 +281,7 @@ impl VipManager {
 
     /// Adds the address or renews its lifetime, which is rounded up to whole seconds. It replaces
     /// an IPv6 copy on `link` that has another prefix length, or that the kernel has disabled.
+    /// The caller should log a route that is lost in this way, which must not stop a takeover.
     ///
     /// # Errors
     ///
@@ -289,7 +292,7 @@ impl VipManager {
         address: IpAddr,
         prefix_len: u8,
         lifetime: Duration,
-    ) -> Result<(), VipError> {
+    ) -> Result<Option<LostSubnetRoute>, VipError> {
         let mut subnet_route = None;
         if let IpAddr::V6(ip) = address
             && link.has_ipv6
@@ -319,14 +322,12 @@ impl VipManager {
             Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
             errno => errno_mapper("set the address")(errno),
         })?;
-        if let Some(route) = subnet_route {
-            let _ = self.restore_subnet_route(&route); // A failure must not stop a takeover.
-        }
+        let lost_route = subnet_route.and_then(|route| self.restore_subnet_route(&route).err());
         if let (IpAddr::V6(address), 128) = (address, prefix_len) {
             // The address works even if this fails, and the next renewal tries again.
             let _ = self.delete_prefix_route(link, address);
         }
-        Ok(())
+        Ok(lost_route)
     }
 
     /// Older kernels keep this route when an address with a lifetime goes, and on `lo` it never

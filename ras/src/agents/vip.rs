@@ -319,7 +319,9 @@ impl VipAgent {
         let lifetime = self.lease_duration.unwrap_or(INFINITE_LIFETIME);
         for Placement { address, prefix_len, nic } in placements {
             let link = vip.find_link(nic)?;
-            vip.add_address(link, *address, *prefix_len, lifetime)?;
+            if let Some(lost_route) = vip.add_address(link, *address, *prefix_len, lifetime)? {
+                eprintln!("{lost_route}");
+            }
         }
         Ok(vip)
     }

@@ -359,6 +359,7 @@ mod tests {
             "flush table inet tierce",
             "flush chain inet tierce output; delete chain inet tierce output",
             "flush chain inet tierce forwarding",
+            "flush chain inet tierce translated; delete chain inet tierce translated",
             "flush set inet tierce guarded6",
             "flush set inet tierce refused6",
             "flush set inet tierce open4",

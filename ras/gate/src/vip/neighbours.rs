@@ -10,7 +10,7 @@ use std::path::Path;
 
 use nix::net::if_::if_indextoname;
 
-use super::port::{IFLA_LINKINFO, IFLA_MASTER};
+use super::port::IFLA_LINKINFO;
 use super::{AssignedAddress, Link, VipError, VipManager};
 use crate::netlink::find_attr;
 
@@ -23,19 +23,15 @@ const STRICT_RP_FILTER: u32 = 1;
 pub(super) struct ArpProperties {
     is_loopback_or_dummy: bool,
     is_enabled: bool,
-    /// A link answers only for the addresses of its own VRF.
-    master_index: Option<u32>,
 }
 
 impl ArpProperties {
     pub(super) fn parse(flags: u32, link_attrs: &[u8]) -> Self {
         let info = find_attr(link_attrs, IFLA_LINKINFO);
         let kind = info.and_then(|info| find_attr(info, IFLA_INFO_KIND));
-        let master = find_attr(link_attrs, IFLA_MASTER).and_then(|index| index.try_into().ok());
         Self {
             is_loopback_or_dummy: flags & IFF_LOOPBACK != 0 || matches!(kind, Some(b"dummy\0")),
             is_enabled: flags & IFF_NOARP == 0,
-            master_index: master.map(u32::from_ne_bytes),
         }
     }
 }
@@ -100,11 +96,12 @@ impl VipManager {
         let indexes: BTreeSet<u32> = on_link.map(|own| own.link_index).collect();
         let mut links = Vec::new();
         for index in indexes {
+            // A link answers only for the addresses of its own VRF.
             links.extend(self.query_link(index, None)?.filter(|link| {
                 link.is_up
                     && link.mac.is_some()
                     && link.arp.is_enabled
-                    && link.arp.master_index == owner.arp.master_index
+                    && link.master == owner.master
             }));
         }
         // With these filters, each client's route determines which of the links answers.

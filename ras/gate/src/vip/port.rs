@@ -11,14 +11,17 @@ use nix::net::if_::if_indextoname;
 use super::{Link, VipManager};
 use crate::netlink::find_attr;
 
-pub(super) const IFLA_MASTER: u16 = 10;
+const IFLA_MASTER: u16 = 10;
 pub(super) const IFLA_LINKINFO: u16 = 18;
 const IFLA_INFO_SLAVE_KIND: u16 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MasterId {
-    Index(u32),
+    /// The index of a bridge, bond or team.
+    Layer2(u32),
     OpenVswitch,
+    /// The index of a master whose members carry their own addresses, such as a VRF.
+    Other(u32),
 }
 
 /// The interface that can carry an address in place of a port.
@@ -40,26 +43,30 @@ impl fmt::Display for Master {
     }
 }
 
-/// Returns `None` for a member of a VRF, which has a master but carries its own addresses.
 pub(super) fn parse_master(link_attrs: &[u8]) -> Option<MasterId> {
     let index = u32::from_ne_bytes(*find_attr(link_attrs, IFLA_MASTER)?.first_chunk()?);
-    match find_attr(find_attr(link_attrs, IFLA_LINKINFO)?, IFLA_INFO_SLAVE_KIND)? {
-        b"bridge\0" | b"bond\0" | b"team\0" => Some(MasterId::Index(index)),
-        b"openvswitch\0" => Some(MasterId::OpenVswitch),
-        _ => None,
-    }
+    let info = find_attr(link_attrs, IFLA_LINKINFO);
+    Some(match info.and_then(|info| find_attr(info, IFLA_INFO_SLAVE_KIND)) {
+        Some(b"bridge\0" | b"bond\0" | b"team\0") => MasterId::Layer2(index),
+        Some(b"openvswitch\0") => MasterId::OpenVswitch,
+        _ => MasterId::Other(index),
+    })
 }
 
 impl Link {
     pub fn is_port(&self) -> bool {
-        self.master.is_some()
+        matches!(self.master, Some(MasterId::Layer2(_) | MasterId::OpenVswitch))
     }
 }
 
 impl VipManager {
     /// Returns `None` unless `link` is a port. For a port of a bond in a bridge, it is the bridge.
     pub fn find_master(&mut self, link: Link) -> Option<Master> {
-        let MasterId::Index(index) = link.master? else { return Some(Master::OpenVswitch) };
+        let index = match link.master? {
+            MasterId::Layer2(index) => index,
+            MasterId::OpenVswitch => return Some(Master::OpenVswitch),
+            MasterId::Other(_) => return None,
+        };
         let Ok(Some(master)) = self.query_link(index, None) else { return Some(Master::Unknown) };
         Some(self.find_master(master).unwrap_or_else(|| {
             if_indextoname(index)
@@ -78,11 +85,14 @@ mod tests {
 
     #[test]
     fn a_vrf_member_is_no_port() {
+        let mut link = VipManager::open().unwrap().find_link("lo").unwrap();
         for kind in ["bridge", "bond", "team", "openvswitch", "vrf"] {
             let mut attrs = MessageBuilder::default();
             attrs.put_attr(IFLA_MASTER, &7u32.to_ne_bytes());
             attrs.put_nested(IFLA_LINKINFO, |info| info.put_str(IFLA_INFO_SLAVE_KIND, kind));
-            assert_eq!(parse_master(attrs.as_bytes()).is_none(), kind == "vrf", "{kind}");
+            link.master = parse_master(attrs.as_bytes());
+            assert!(link.master.is_some(), "{kind}");
+            assert_eq!(link.is_port(), kind != "vrf", "{kind}");
         }
     }
 

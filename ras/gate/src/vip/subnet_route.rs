@@ -1,8 +1,9 @@
 //! Keeps the route of an IPv6 subnet, which the kernel removes with its last permanent address.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use nix::errno::Errno;
+use nix::net::if_::if_indextoname;
 
 use super::{AssignedAddress, Link, VipManager};
 use crate::netlink::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, parse_attrs};
@@ -10,7 +11,21 @@ use crate::netlink::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, parse_attrs};
 /// Asks for the table's entry instead of a route to the one destination.
 const RTM_F_FIB_MATCH: u32 = 0x2000;
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot restore the subnet's route ({errno}), so this host may not reach its neighbours; run: \
+     ip -6 route add {network}/{prefix_len} dev {interface}"
+)]
+pub struct LostSubnetRoute {
+    network: Ipv6Addr,
+    prefix_len: u8,
+    interface: String,
+    errno: Errno,
+}
+
 pub(super) struct SubnetRoute {
+    network: Ipv6Addr,
+    link: Link,
     /// `struct rtmsg`, which ends with four bytes of flags.
     header: [u8; 12],
     attributes: Vec<u8>,
@@ -28,8 +43,10 @@ impl VipManager {
         if !address.is_permanent || link.mac.is_none() {
             return None;
         }
+        let host_mask = u128::MAX.checked_shr(address.prefix_len.into())?;
+        let network = Ipv6Addr::from_bits(ip.to_bits() & !host_mask);
         // The address itself would match its local route, and adjacent ones are often local too.
-        let neighbour = ip.to_bits() ^ u128::MAX.checked_shr(address.prefix_len.into())?;
+        let neighbour = ip.to_bits() ^ host_mask;
         let mut request = [libc::AF_INET6 as u8, 128, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         request[8..].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
         let (seq, mut route) = (self.route_socket.next_seq(), None);
@@ -44,14 +61,18 @@ impl VipManager {
             };
             let [_, prefix_len, _, _, _, protocol, ..] = header;
             if prefix_len == address.prefix_len && protocol == libc::RTPROT_KERNEL {
-                route = Some(SubnetRoute { header, attributes: attributes.to_vec() });
+                route =
+                    Some(SubnetRoute { network, link, header, attributes: attributes.to_vec() });
             }
         });
         result.ok().and(route)
     }
 
-    /// Fails with `EEXIST` if another address has kept the route.
-    pub(super) fn restore_subnet_route(&mut self, route: &SubnetRoute) -> Result<(), Errno> {
+    /// Also succeeds if another address has kept the route.
+    pub(super) fn restore_subnet_route(
+        &mut self,
+        route: &SubnetRoute,
+    ) -> Result<(), LostSubnetRoute> {
         let mut header = route.header;
         header[8..].fill(0); // Only the kernel may set flags such as `linkdown`.
         let seq = self.route_socket.next_seq();
@@ -64,6 +85,38 @@ impl VipManager {
                 out.put_attr(kind, payload);
             }
         }
-        self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
+        match self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq) {
+            Ok(()) | Err(Errno::EEXIST) => Ok(()),
+            Err(errno) => {
+                let [_, prefix_len, ..] = header;
+                let interface = if_indextoname(route.link.index).map_or_else(
+                    |_| "INTERFACE".into(),
+                    |name| name.to_string_lossy().into_owned(),
+                );
+                Err(LostSubnetRoute { network: route.network, prefix_len, interface, errno })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vip::test_namespace::{enter_namespace_with, run_ip};
+
+    #[test]
+    fn only_a_lost_route_is_reported_with_its_remedy() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&["fd09::50/64 nodad"]);
+        let mut vip = VipManager::open().unwrap();
+        let link = vip.find_link("v0").unwrap();
+        let address = vip.find_ipv6_address(link, "fd09::50".parse().unwrap()).unwrap().unwrap();
+        let route = vip.find_subnet_route(link, address).unwrap();
+        vip.restore_subnet_route(&route).unwrap();
+        run_ip("link set v0 down");
+        let message = vip.restore_subnet_route(&route).unwrap_err().to_string();
+        assert!(message.ends_with("ip -6 route add fd09::/64 dev v0"), "{message}");
     }
 }

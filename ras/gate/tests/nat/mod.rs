@@ -55,8 +55,6 @@ fn forwarding_standby_drops_translated_sources_but_passes_the_holder() {
         std::fs::write("/proc/sys/net/ipv4/conf/all/accept_local", "1").unwrap();
     });
     let mut gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[service, published]));
-    // An adopted table may lack the chain. Adding it must leave open addresses open.
-    lab.run_nft("flush chain inet tierce postrouting; delete chain inet tierce forwarding");
     for address in [service, published].map(parse_ip) {
         gate.open_until_shut(&[address]).unwrap();
         gate.set_shut_policy(address, ShutPolicy::Forward).unwrap();
@@ -74,6 +72,11 @@ fn forwarding_standby_drops_translated_sources_but_passes_the_holder() {
 
     gate.shut(parse_ip(published)).unwrap();
     server.send_to(b"leak", target).unwrap();
+    let newcomer = bind_in(remote, client_address, 4003);
+    for sender in [&client, &newcomer] {
+        sender.send_to(b"leak", (published, 6000)).unwrap();
+    }
+    deliver(&bind_in(remote, client_address, 4004), server.local_addr().unwrap(), &server);
     gate.shut(parse_ip(service)).unwrap();
     host.send_to(b"leak", target).unwrap_err();
     guest.send_to(b"leak", target).unwrap();

@@ -271,7 +271,9 @@ impl AddressWriter {
             self.vip.delete_address(link, ip, copy.prefix_len)?;
             is_intact = false;
         }
-        self.vip.add_address(link, ip, prefix_len, lifetime)?;
+        if let Some(lost_route) = self.vip.add_address(link, ip, prefix_len, lifetime)? {
+            tracing::warn!(%ip, "{lost_route}");
+        }
         self.target.record_assignment(ip, lifetime);
         if has_placeholder && prefix_len != 32 {
             let _ = self.vip.delete_address(link, ip, 32); // otherwise it expires

@@ -223,6 +223,18 @@ impl AgentSnapshot {
             && (is_down || self.is_start_unfinished(ticket, &fork.copy))
     }
 
+    /// Returns true if the primary is too busy to tell its role, as during a crash recovery.
+    fn is_primary_unresponsive(&self, ticket: &Ticket, data: &ReplicationState) -> bool {
+        data.latest_fork()
+            .filter(|fork| is_serving_primary(ticket, data, &fork.copy))
+            // A paused primary has no finding that says so.
+            .filter(|fork| !data.is_paused(&fork.copy))
+            .and_then(|fork| self.current_copy_report(data, &fork.copy))
+            .is_some_and(|report| {
+                report.role == CopyRole::Unknown && report.health == StoreHealth::Busy
+            })
+    }
+
     /// Reports a condition that explains the copy's state better than that state does.
     fn store_finding(
         &self,
@@ -448,6 +460,13 @@ impl AgentSnapshot {
             }
             _ if report.driver_error.is_some() && report.streaming => {
                 (Cause::StandbyUnfit, text, repair_remedy(copy_name))
+            }
+            // The primary's own finding names the cause, and must lead the status.
+            _ if report.role == CopyRole::Standby
+                && !report.streaming
+                && self.is_primary_unresponsive(ticket, data) =>
+            {
+                return None;
             }
             _ if report.driver_error.is_some() && self.awaits_primary(ticket, data, copy_name) => {
                 (Cause::StandbyUnfit, text, remedy!("wait for the primary: {}", Tierce::Status))

@@ -79,6 +79,8 @@ pub struct Postgresql {
     has_upstream_slots: Cell<bool>,
     /// The last timeline on which this primary's `pg_control` was brought up to date.
     checkpointed_timeline: Cell<Option<u32>>,
+    /// The start time of the postmaster that was seen as the primary since the last change of role.
+    primary_started_at: RefCell<Option<String>>,
 }
 
 impl Postgresql {
@@ -123,6 +125,7 @@ impl Driver for Postgresql {
             has_limits_to_log: Cell::default(),
             has_upstream_slots: Cell::default(),
             checkpointed_timeline: Cell::default(),
+            primary_started_at: RefCell::default(),
         })
     }
 
@@ -136,6 +139,9 @@ impl Driver for Postgresql {
         let mut standby = None;
         let find_upstream = |status: &ServerStatus| {
             standby = status.is_standby.then(|| status.clone());
+            if !status.is_standby {
+                self.primary_started_at.replace(Some(status.started_at.clone()));
+            }
             parse_conninfo(&status.conninfo).map(|(_, upstream)| upstream)
         };
         let other_copies = self.spec.other_copies().count();
@@ -207,6 +213,7 @@ impl Driver for Postgresql {
 
     async fn promote(&self, timeline: u32) -> Result<()> {
         let (server, session) = (&self.server, self.session().await?);
+        self.primary_started_at.take();
         self.has_limits_to_log.set(false);
         self.warnings.take();
         self.archive_task.cancel();
@@ -237,6 +244,14 @@ impl Driver for Postgresql {
             && self.upstream_file().await.is_ok_and(has_text)
             && self.server.is_streaming_standby(deadline).await
         {
+            return Ok(());
+        }
+        if let Some(started_at) = self.primary_started_at.take()
+            && urgency == Urgency::Planned
+            && self.server.demote_in_place(self.session(), &started_at, deadline).await.is_ok()
+        {
+            self.has_limits_to_log.set(false);
+            self.warnings.take();
             return Ok(());
         }
         if urgency == Urgency::Planned && self.params.unit.is_some() {

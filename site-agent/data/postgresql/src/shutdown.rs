@@ -7,13 +7,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
 use tierce_driver_api::tools::{blocking, wait_until};
-use tierce_driver_api::{Result, bail};
+use tierce_driver_api::{Result, bail, ensure};
 use tierce_ticket::data::Position;
 use tokio::time::{Instant, timeout};
 
 use crate::control::{ClusterState, ControlData};
-use crate::server::LocalServer;
+use crate::observe::ServerStatus;
+use crate::server::{LocalServer, NO_TICKET};
 use crate::session::Session;
+use crate::settings::SYNCHRONOUS_STANDBYS;
 
 /// How long an archiver or a WAL sender may delay a shutdown.
 const STRAGGLER_GRACE: Duration = Duration::from_millis(750);
@@ -91,15 +93,42 @@ impl LocalServer {
     ///
     /// The files are checked first: a promotion has one of them until it has ended the stream.
     pub async fn is_streaming_standby(&self, deadline: Instant) -> bool {
-        let lacks = |name| matches!(self.directory.join(name).try_exists(), Ok(false));
         let condition = "pg_is_in_recovery() and current_setting('primary_conninfo') <> ''
             and exists (select from pg_stat_wal_receiver where status = 'streaming')";
         let query = async { self.connect().await?.query_bool(condition).await };
         let time_limit = deadline.saturating_duration_since(Instant::now()) / 4;
-        self.is_marked_standby()
-            && lacks("recovery.signal")
-            && lacks("promote")
-            && matches!(timeout(time_limit, query).await, Ok(Ok(true)))
+        self.has_only_standby_signal() && matches!(timeout(time_limit, query).await, Ok(Ok(true)))
+    }
+
+    fn has_only_standby_signal(&self) -> bool {
+        let lacks = |name| matches!(self.directory.join(name).try_exists(), Ok(false));
+        self.is_marked_standby() && lacks("recovery.signal") && lacks("promote")
+    }
+
+    /// Keeps a primary running that the crash of a backend has turned into a standby, because a
+    /// restart would replay its log again. Fails for any other server, which needs a stop.
+    ///
+    /// The files are checked first: a promotion has one of them until it has ended the recovery.
+    pub(crate) async fn demote_in_place(
+        &self,
+        session: impl Future<Output = Result<Session>>,
+        primary_started_at: &str,
+        deadline: Instant,
+    ) -> Result<()> {
+        ensure!(self.has_only_standby_signal(), "a promotion may be pending");
+        let time_limit = deadline.saturating_duration_since(Instant::now());
+        let query = async {
+            let session = session.await?;
+            let status = ServerStatus::query(&session).await;
+            status.map(|status| (session, status))
+        };
+        let (session, status) = timeout(MAX_QUERY_TIME.min(time_limit / 20), query).await??;
+        ensure!(
+            status.is_standby && status.started_at == primary_started_at,
+            "it has not recovered from a crash"
+        );
+        // Other standbys get this setting at their start.
+        timeout(time_limit / 8, session.set_system(SYNCHRONOUS_STANDBYS, NO_TICKET)).await?
     }
 
     pub(crate) async fn demote_with(

@@ -69,6 +69,7 @@ mod snapshot;
 mod start_backoff;
 mod stores;
 mod trail;
+mod unit_job;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};

@@ -64,7 +64,7 @@ pub use process::run_program;
 pub use settings::{Settings, SystemdBus};
 pub use spec::{Action, ActionContext, ActionTimeouts, AgentClass, AgentName, ResourceSpec};
 pub use systemd::{
-    DropInRepair, DropInReport, ManagedUnit, UnitError, full_unit_name, release_units,
+    AGENT_UNIT, DropInRepair, DropInReport, ManagedUnit, UnitError, full_unit_name, release_units,
     revoke_expired_permits,
 };
 

@@ -20,6 +20,7 @@ use crate::cli::print_error_with_remedy;
 use crate::control::response::{error_view, exit_code};
 use crate::control::restart::{POLL_INTERVAL, PROGRAM_CHECK_TIMEOUT, run_to_success};
 use crate::stores::{store_dir, unknown_data_format_finding};
+use crate::unit_job::has_restart_job;
 
 /// Covers the agent's checks, an election and a renewal with the longest profile.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
@@ -98,7 +99,7 @@ fn wait_for_new_agent(config: &Config) -> Result<(), ErrorView> {
 /// Runs before the service manager sends SIGTERM. If systemd is restarting `unit`, this ends the
 /// agent without a hand-over. In every other case, the signal then causes an ordinary stop.
 pub(crate) fn prepare_stop(config: &Config, unit: Option<&str>) {
-    if unit.is_some_and(has_restart_job)
+    if unit.is_some_and(|unit| has_restart_job(unit, QUERY_TIMEOUT))
         && let Some(agent) = listener_pid(&config.control_socket())
     {
         match request_restart(config, RestartMode::Exit) {
@@ -113,15 +114,6 @@ pub(crate) fn prepare_stop(config: &Config, unit: Option<&str>) {
         }
     }
     warn_about_unmanaged_resources(config);
-}
-
-/// systemd keeps the type `restart` until the unit has stopped, also for `try-restart`.
-fn has_restart_job(unit: &str) -> bool {
-    // Unlike a D-Bus client, systemctl also works while the bus restarts.
-    let mut systemctl = Command::new("systemctl");
-    systemctl.args(["list-jobs", "--no-legend", "--full", unit]);
-    let jobs = run_to_success(&mut systemctl, QUERY_TIMEOUT).unwrap_or_default();
-    jobs.lines().any(|job| job.split_whitespace().skip(1).take(2).eq([unit, "restart"]))
 }
 
 fn warn_about_unmanaged_resources(config: &Config) {

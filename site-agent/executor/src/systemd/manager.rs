@@ -22,7 +22,7 @@ const SERVICE_INTERFACE: &str = "org.freedesktop.systemd1.Service";
 const SOCKET_INTERFACE: &str = "org.freedesktop.systemd1.Socket";
 const SLICE_INTERFACE: &str = "org.freedesktop.systemd1.Slice";
 const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
-const AGENT_UNIT: &str = "tierce-agent.service";
+pub const AGENT_UNIT: &str = "tierce-agent.service";
 
 /// An entry in the reply to `GetJobBefore`. The field order is the D-Bus signature.
 #[derive(serde::Deserialize, Type)]

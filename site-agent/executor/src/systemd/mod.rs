@@ -48,6 +48,7 @@ use tokio::time::{sleep, timeout};
 pub use claims::{DropInRepair, DropInReport, ManagedUnit};
 pub use drop_in::release_units;
 pub(crate) use drop_in::slice_name_suffix;
+pub use manager::AGENT_UNIT;
 pub(crate) use observation::UnitObservation;
 pub use permit::revoke_expired_permits;
 pub(crate) use permit::{IdleUnitMarker, grant as grant_permit, permitted_tickets, revoke_permit};

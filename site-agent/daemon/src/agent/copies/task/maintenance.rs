@@ -2,11 +2,12 @@
 
 use tierce_ticket::data::{CopyRole, CopyStep, DataOp, Maintenance, NoStandbyPolicy};
 
-use super::CopyTask;
+use super::{CopySnapshot, CopyTask};
 use crate::data::CopyError;
 use crate::data::driver::DataDriver;
-use crate::limits::STANDBY_RESTART_TIMEOUT;
+use crate::limits::{COPY_POLL_INTERVAL, STANDBY_RESTART_TIMEOUT};
 use crate::runner::RunPhase;
+use crate::unit_job::agent_has_stop_job;
 
 impl CopyTask {
     pub(super) async fn apply_maintenance(&mut self, driver: &DataDriver) -> Option<()> {
@@ -40,6 +41,15 @@ impl CopyTask {
         self.execute_step(driver, &CopyStep::Commit(op)).await.ok()?;
         self.restart_result = None;
         Some(())
+    }
+
+    /// systemd stops the agent and a server in parallel if one command names both, so a start would
+    /// undo that command. The last primary is exempt, because the hand-over may need its log (D4).
+    pub(super) async fn must_stay_stopped(&self, snapshot: &CopySnapshot, role: CopyRole) -> bool {
+        let (data, copy) = (&snapshot.facts.data, &self.local_copy);
+        role == CopyRole::Stopped
+            && (data.is_paused(copy)
+                || !data.was_promoted_last(copy) && agent_has_stop_job(COPY_POLL_INTERVAL).await)
     }
 
     async fn restart_standby(&mut self, driver: &DataDriver) -> bool {

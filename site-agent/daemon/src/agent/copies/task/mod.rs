@@ -283,6 +283,7 @@ impl CopyTask {
         }
         let mut attempted_steps = Vec::new();
         for _ in 0..MAX_COPY_STEPS_PER_POLL {
+            let stays_stopped = self.must_stay_stopped(&snapshot, observation.role).await;
             let snapshot = self.read_copy_snapshot().await?;
             (!has_stop_ended(initial_phase, snapshot.phase)).then_some(())?;
             // After a reload, `driver` may describe a server that must stay down.
@@ -303,6 +304,7 @@ impl CopyTask {
             // position report that the move needs.
             let follows = observation.upstream.clone().map(CopyStep::Follow);
             step = step.filter(|step| !snapshot.facts.is_moving || follows.as_ref() != Some(step));
+            step = step.filter(|step| !stays_stopped || *step != CopyStep::Start);
             step = step.filter(|step| !attempted_steps.contains(&discriminant(step)));
             if step.is_none() && observation.role != CopyRole::Primary {
                 step = self.query_manager(&snapshot, &observation, |manager, context| {

@@ -6,6 +6,7 @@ mod engine_scan;
 mod filters;
 mod foreign;
 mod primary;
+mod privileges;
 mod rejoin;
 mod session;
 mod settings;
@@ -39,6 +40,7 @@ use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, 
 use tokio::time::{Instant, sleep};
 
 use crate::engine_scan::EngineScan;
+use crate::privileges::PrivilegeScan;
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
@@ -52,6 +54,7 @@ const ROW_CACHE_FILE: &str = "tierce.row";
 
 /// The whole check has 10 s, and a large table must not hide its other results.
 const TEXT_CHECK_LIMIT: Duration = Duration::from_secs(3);
+const PRIVILEGE_CHECK_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct CachedOptions {
@@ -67,6 +70,7 @@ struct ServerProcess {
     /// The text of `ROW_CACHE_FILE`, once it has been read.
     saved_row: Option<String>,
     engine_scan: EngineScan,
+    privilege_scan: PrivilegeScan,
 }
 
 pub struct Mariadb {
@@ -84,7 +88,8 @@ impl Mariadb {
     async fn take_session(&self) -> Result<Session> {
         let pop = || self.idle_sessions.borrow_mut().pop();
         while let Some(mut session) = pop() {
-            if session.is_alive().await {
+            let is_stale = self.process.borrow().privilege_scan.is_stale(&session);
+            if !is_stale && session.is_alive().await {
                 return Ok(session);
             }
         }
@@ -188,6 +193,7 @@ impl Mariadb {
     }
 
     async fn observe_server(&self, session: &mut Session) -> Result<StoreObservation> {
+        self.process.borrow_mut().privilege_scan.start_if_due(&self.settings);
         let mut status = self.read_status(session).await?;
         if let Some(id) = status.semi_sync.overdue_query_id {
             // The age is that of the statement, which may only just have begun its commit.
@@ -201,6 +207,9 @@ impl Mariadb {
         self.process.borrow().engine_scan.annotate(&mut observation);
         let blocker = status.ensure_no_errant_connection().err();
         system_tables::annotate(&self.settings.directory, status.version, &mut observation).await?;
+        // It is only a warning, because the open sessions may still be able to take over.
+        let missing = self.process.borrow().privilege_scan.warning();
+        observation.warnings.extend(missing.map(|text| (WarningKind::Promotion, text)));
         if let Some(error) = blocker {
             observation.warnings.insert(WarningKind::Promotion, error.to_string());
         } else if let Some(connection) = status.foreign_connections.first() {
@@ -296,6 +305,10 @@ impl Driver for Mariadb {
         let options = self.settings.read_options().await?;
         let mut problems = BTreeSet::from_iter(options.boot_problem().map(str::to_owned));
         problems.extend(options.filter_problem());
+        let scan = Box::pin(privileges::read_warning(&self.settings));
+        if let Ok(Ok(warning)) = tokio::time::timeout(PRIVILEGE_CHECK_LIMIT, scan).await {
+            problems.extend(warning);
+        }
         let server = self.with_session(async |session| {
             problems.extend(self.find_problem(session).await?);
             problems.extend(session.run(&[DUMP_PROBLEMS]).await?.all("problem").to_vec());

@@ -10,6 +10,7 @@ use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, IoError, OptsBuilder, Row, ServerError, Value};
 use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{Error, Result};
+use tokio::time::Instant;
 
 use crate::foreign::Connections;
 use crate::status::{Columns, CopyRowCache, ServerStatus, drops_copy_table};
@@ -107,6 +108,7 @@ fn append_row(columns: &mut Columns, row: &Row) {
 /// Dropping a session releases its locks.
 pub(crate) struct Session {
     connection: Conn,
+    pub opened_at: Instant,
     pub row_cache: Rc<RefCell<CopyRowCache>>,
     /// The name and address of each other copy.
     pub peers: Vec<(String, String)>,
@@ -119,8 +121,14 @@ impl Session {
             .user(Some(user))
             .max_allowed_packet(Some(1 << 30))
             .init(vec![SESSION_SETTINGS, "set names utf8mb4"]);
+        let opened_at = Instant::now();
         let connection = Conn::new(options).await.map_err(unwrap_error)?;
-        Ok(Self { connection, row_cache: Rc::default(), peers: Vec::new() })
+        Ok(Self { connection, opened_at, row_cache: Rc::default(), peers: Vec::new() })
+    }
+
+    /// Logs out, so that the server logs no aborted connection.
+    pub(crate) async fn close(self) {
+        let _ = self.connection.disconnect().await;
     }
 
     pub(crate) async fn is_alive(&mut self) -> bool {

@@ -18,6 +18,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "data-maintenance",
     "data-setup-nodes",
     "postgresql-accidents",
+    "postgresql-savepoints",
     "mariadb-accidents",
     "mariadb-feed",
     "valkey-accidents",
@@ -110,6 +111,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("partial-site-stop", &["tests/machines/pages/partial-site-stop.md"]),
     ("patroni-accidents", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-accidents.md"]),
     ("postgresql-accidents", &["tests/machines/pages/postgresql-accidents.md"]),
+    ("postgresql-savepoints", &["tests/machines/pages/postgresql-savepoints.md"]),
     (
         "valkey-accidents",
         &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-accidents.md"],

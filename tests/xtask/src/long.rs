@@ -227,6 +227,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "data-maintenance",
                 "data-setup-nodes",
                 "postgresql-accidents",
+                "postgresql-savepoints",
                 "mariadb-accidents",
                 "mariadb-feed",
                 "patroni-accidents",

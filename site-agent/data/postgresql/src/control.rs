@@ -44,6 +44,10 @@ pub struct ControlData {
     /// The timeline of `checkpoint`.
     pub timeline: u32,
     pub checkpoint: Lsn,
+    /// Where a recovery begins.
+    pub redo: Lsn,
+    /// How far a recovery must get. It is unknown before the end of a base backup.
+    pub consistent_at: Option<Lsn>,
     /// The primary's values, as far as this copy has replayed its log.
     pub limits: Limits,
 }
@@ -75,6 +79,9 @@ impl FromStr for ControlData {
             },
             timeline: field("Latest checkpoint's TimeLineID")?.parse()?,
             checkpoint: field("Latest checkpoint location")?.parse()?,
+            redo: field("Latest checkpoint's REDO location")?.parse()?,
+            consistent_at: (field("Backup start location")?.parse::<Lsn>()? == Lsn(0))
+                .then_some(field("Minimum recovery ending location")?.parse()?),
             limits,
         })
     }

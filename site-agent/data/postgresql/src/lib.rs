@@ -5,6 +5,7 @@
 mod admission;
 pub mod archive;
 mod check;
+mod closed;
 mod conf_file;
 pub mod control;
 pub mod fallback;
@@ -30,6 +31,7 @@ mod tests;
 mod timeline_gaps;
 pub mod tls_key;
 mod upstream;
+mod wal_scan;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -63,6 +65,7 @@ pub struct Postgresql {
     warnings: RefCell<StoreWarnings>,
     login_check: RefCell<Option<readiness::LoginCheck>>,
     unlogged_table_scan: std::rc::Rc<readiness::UnloggedTableScan>,
+    wal_scan: closed::SharedScan,
     archive_task: ArchiveTask,
     gap_filler: RefCell<timeline_gaps::GapFiller>,
     /// The greatest foreign timeline that was found in the archive, or 0.
@@ -116,6 +119,7 @@ impl Driver for Postgresql {
             warnings: RefCell::default(),
             login_check: RefCell::default(),
             unlogged_table_scan: std::rc::Rc::default(),
+            wal_scan: closed::SharedScan::default(),
             archive_task: ArchiveTask::default(),
             gap_filler: RefCell::default(),
             archived_timeline: Cell::default(),
@@ -147,6 +151,11 @@ impl Driver for Postgresql {
         let other_copies = self.spec.other_copies().count();
         let mut observation =
             self.status_reader.observe(server, other_copies, find_upstream).await?;
+        if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
+            && let Some(closed) = self.find_closed_standby().await
+        {
+            observation = self.observe_closed(&closed).await?;
+        }
         self.crash_tracker.borrow_mut().annotate(&mut observation, || self.log_cursor());
         if let Some(status) = standby {
             let name = self.standby_name(&status).await?;
@@ -173,6 +182,9 @@ impl Driver for Postgresql {
     }
 
     async fn reconcile(&self) -> Result<()> {
+        if self.find_closed_standby().await.is_some() {
+            return Ok(());
+        }
         self.reconcile_server().await
     }
 
@@ -196,6 +208,9 @@ impl Driver for Postgresql {
     }
 
     async fn follow(&self, upstream: &Peer) -> Result<()> {
+        if let Some(closed) = self.find_closed_standby().await {
+            return self.follow_closed(&closed, upstream).await;
+        }
         self.follow_upstream(&upstream.name, &upstream.address).await
     }
 
@@ -212,17 +227,28 @@ impl Driver for Postgresql {
     }
 
     async fn promote(&self, timeline: u32) -> Result<()> {
-        let (server, session) = (&self.server, self.session().await?);
+        let (server, closed) = (&self.server, self.find_closed_standby().await);
+        let current = if let Some(closed) = &closed {
+            closed.control.timeline
+        } else {
+            // A refused login must come before any change to the files.
+            self.session().await?;
+            self.status_reader.timeline(server).await?
+        };
         self.primary_started_at.take();
         self.has_limits_to_log.set(false);
         self.warnings.take();
         self.archive_task.cancel();
         server.complete_fork_segments().await?;
-        server.reserve_timelines(self.status_reader.timeline(server).await?, timeline).await?;
+        server.reserve_timelines(current, timeline).await?;
         // The promotion removes `standby.signal`. With this file and no `restore_command`, a server
         // that crashes before it is marked again refuses to start.
         let start_blocker = server.directory.join("recovery.signal");
         tokio::fs::write(&start_blocker, "").await?;
+        if closed.is_some() {
+            self.promote_closed().await?;
+        }
+        let session = self.session().await?;
         session.execute("select pg_promote(false) where pg_is_in_recovery()").await?;
         session.wait_until("not pg_is_in_recovery()").await?;
         server.mark_standby().await?;
@@ -276,6 +302,9 @@ impl Driver for Postgresql {
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
+        if self.find_closed_standby().await.is_some() {
+            return self.synchronize_closed(standbys).await;
+        }
         let session = self.session().await?;
         synchronous::synchronize(&self.server, &session, standbys).await?;
         if !standbys.is_empty() {
@@ -310,6 +339,13 @@ impl Driver for Postgresql {
 
 #[async_trait(?Send)]
 impl rejoin::Supervisor for Postgresql {
+    async fn describe(&self, server: &LocalServer) -> Result<rejoin::RewindTarget> {
+        match self.find_closed_standby().await {
+            Some(closed) => self.closed_rewind_target(&closed),
+            None => rejoin::RewindTarget::query(server).await,
+        }
+    }
+
     async fn halt(&self, timeout: Duration) -> Result<LocalServer> {
         self.crash_tracker.take();
         self.server.stop(timeout).await?;

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use tierce_driver_api::{Context as _, Error, Result};
 
 /// The sizes of the headers in the log, without padding.
-const PAGE_HEADER_BYTES: u64 = 20;
-const SEGMENT_HEADER_BYTES: u64 = 36;
+pub(crate) const PAGE_HEADER_BYTES: u64 = 20;
+pub(crate) const SEGMENT_HEADER_BYTES: u64 = 36;
 
 /// A log sequence number: an offset in bytes, which PostgreSQL writes as `16/B374D848`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -190,6 +190,10 @@ impl StatusReader {
         reuse_or_connect(&self.session, server.connect()).await
     }
 
+    pub(crate) fn has_session(&self) -> bool {
+        self.session.borrow().as_ref().is_some_and(|session| !session.is_closed())
+    }
+
     /// The timeline that the server writes or replays.
     pub async fn timeline(&self, server: &LocalServer) -> Result<u32> {
         let connect = server.connect_as(SessionKind::WalSender);

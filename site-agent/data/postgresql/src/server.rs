@@ -171,10 +171,14 @@ impl LocalServer {
 
     /// Sets [`NO_TICKET`] for a server that does not run.
     pub async fn forbid_commits(&self) -> Result<()> {
+        self.write_synchronous_names(NO_TICKET).await
+    }
+
+    pub(crate) async fn write_synchronous_names(&self, names: &str) -> Result<()> {
         let name = "synchronous_standby_names";
         conf_file::edit(&self.directory.join(AUTO_CONF), |text| {
             let kept = conf_file::without(text, |setting, _| setting == name);
-            [kept, conf_file::format_line(name, NO_TICKET).into_bytes()].concat()
+            [kept, conf_file::format_line(name, names).into_bytes()].concat()
         })
         .await
         .map(drop)

@@ -100,7 +100,7 @@ impl LocalServer {
         self.has_only_standby_signal() && matches!(timeout(time_limit, query).await, Ok(Ok(true)))
     }
 
-    fn has_only_standby_signal(&self) -> bool {
+    pub(crate) fn has_only_standby_signal(&self) -> bool {
         let lacks = |name| matches!(self.directory.join(name).try_exists(), Ok(false));
         self.is_marked_standby() && lacks("recovery.signal") && lacks("promote")
     }

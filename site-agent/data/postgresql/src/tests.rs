@@ -39,7 +39,8 @@ const CONTROL_DATA: &str = "Database cluster state: shut down\nLatest checkpoint
     max_worker_processes setting: 8\nmax_wal_senders setting: 10\n\
     max_prepared_xacts setting: 2\nmax_locks_per_xact setting: 64\n\
     Database system identifier: 7\nMaximum data alignment: 8\nWAL block size: 8192\n\
-    Bytes per WAL segment: 16777216\n";
+    Latest checkpoint's REDO location: 1/A\nBackup start location: 0/0\n\
+    Minimum recovery ending location: 0/0\nBytes per WAL segment: 16777216\n";
 
 fn primary() -> ServerStatus {
     serde_json::from_str(STATUS).unwrap()

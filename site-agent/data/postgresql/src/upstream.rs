@@ -73,9 +73,14 @@ impl crate::observe::StatusReader {
 impl Postgresql {
     /// The id changes with each start of the server, whoever makes it, and with each `rename`.
     pub(crate) async fn standby_name(&self, status: &ServerStatus) -> Result<StandbyName> {
+        self.standby_name_for(&status.started_at).await
+    }
+
+    /// `start` distinguishes the starts of the server.
+    pub(crate) async fn standby_name_for(&self, start: &str) -> Result<StandbyName> {
         let sources = ["/proc/sys/kernel/random/boot_id".into(), self.nonce_file().await?];
         let random = sources.map(|file| fs::read(file).unwrap_or_default()).concat();
-        let id = crc32c::crc32c_append(crc32c::crc32c(&random), status.started_at.as_bytes());
+        let id = crc32c::crc32c_append(crc32c::crc32c(&random), start.as_bytes());
         Ok(StandbyName { copy: self.spec.local_copy.clone(), id: Some(StandbyId(id)) })
     }
 
@@ -84,9 +89,13 @@ impl Postgresql {
     }
 
     pub(crate) async fn renew_standby_name(&self) -> Result<()> {
+        let nonce = fs::read("/proc/sys/kernel/random/uuid")?;
+        if let Some(closed) = self.find_closed_standby().await {
+            self.disconnect_closed(&closed).await?;
+            return write_file(&self.nonce_file().await?, nonce).await;
+        }
         let session = self.session().await?;
         self.install_settings(Some(&session)).await?;
-        let nonce = fs::read("/proc/sys/kernel/random/uuid")?;
         write_file(&self.nonce_file().await?, nonce).await?;
         self.rewrite_upstream(&session).await
     }
@@ -192,6 +201,10 @@ impl Postgresql {
     }
 
     pub(crate) async fn detach_upstream(&self) -> Result<()> {
+        if let Some(closed) = self.find_closed_standby().await {
+            self.search_archive(closed.control.timeline).await?;
+            return self.disconnect_closed(&closed).await;
+        }
         let session = self.session().await?;
         self.install_settings(Some(&session)).await?;
         self.unreachable_offset.set(None);
@@ -205,13 +218,17 @@ impl Postgresql {
         };
         let search_archive = async {
             let timeline = self.status_reader.timeline(&self.server).await?;
-            let known = timeline.max(self.archived_timeline.get());
-            let newest = self.archive()?.find_newer_timeline(known).await;
-            self.archived_timeline.set(newest.unwrap_or(self.archived_timeline.get()));
-            Ok(())
+            self.search_archive(timeline).await
         };
         tokio::try_join!(replay, search_archive)?;
         self.stop_for_lowered_limits(&session).await
+    }
+
+    async fn search_archive(&self, timeline: u32) -> Result<()> {
+        let known = timeline.max(self.archived_timeline.get());
+        let newest = self.archive()?.find_newer_timeline(known).await;
+        self.archived_timeline.set(newest.unwrap_or(self.archived_timeline.get()));
+        Ok(())
     }
 
     /// A promotion would log this server's old limits again. So it stops once the log has the lower

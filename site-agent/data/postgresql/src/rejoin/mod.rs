@@ -22,7 +22,7 @@ use tierce_driver_api::{Context as _, Result, async_trait};
 use tierce_sys::fs::sync_dir;
 
 pub use self::layout::{can_rename, is_empty, layout_problems, staging_paths};
-pub use self::rewind::rewind;
+pub use self::rewind::{RewindTarget, rewind};
 pub use self::seed::{seed, snapshot};
 use crate::server::LocalServer;
 
@@ -32,6 +32,11 @@ pub trait Supervisor {
     /// Stops the server so that it stays down, and returns where its data is now. The shutdown is
     /// clean unless it needs much of `timeout`.
     async fn halt(&self, timeout: Duration) -> Result<LocalServer>;
+
+    /// Describes the running standby before its rewind.
+    async fn describe(&self, server: &LocalServer) -> Result<RewindTarget> {
+        RewindTarget::query(server).await
+    }
 
     /// Adapts a new base backup, before it replaces the old copy.
     async fn prepare_copy(&self, _directory: &Path) -> Result<()> {

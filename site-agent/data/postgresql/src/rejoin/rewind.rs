@@ -97,6 +97,32 @@ impl SegmentFilter {
     }
 }
 
+/// The copy that a rewind changes.
+#[derive(Debug)]
+pub struct RewindTarget {
+    pub(crate) timeline: u32,
+    pub(crate) end: u64,
+    pub(crate) segment_bytes: u64,
+    pub(crate) config_file: PathBuf,
+    pub(crate) log_directory: PathBuf,
+}
+
+impl RewindTarget {
+    pub(crate) async fn query(server: &LocalServer) -> Result<Self> {
+        let sql = "select pg_last_wal_replay_lsn() - '0/0',
+            (pg_control_init()).bytes_per_wal_segment,
+            current_setting('config_file'), current_setting('log_directory')";
+        let row = server.connect().await?.row(sql).await?;
+        Ok(Self {
+            timeline: server.timeline().await?,
+            end: parse_column(&row, 0)?,
+            segment_bytes: parse_column(&row, 1)?,
+            config_file: parse_column(&row, 2)?,
+            log_directory: parse_column(&row, 3)?,
+        })
+    }
+}
+
 struct RewindFailure {
     error: Error,
     has_changed_files: bool,
@@ -118,18 +144,14 @@ pub async fn rewind(
     await_source_checkpoint(server, remote).await?;
     let read_files = READ_SOURCE_FILES.replace(":skipped", site_files::SERVER_FOLDERS);
     remote.query(server, &read_files).await.context("cannot read the primary's files")?;
-    let sql = "select pg_last_wal_replay_lsn() - '0/0', (pg_control_init()).bytes_per_wal_segment,
-        current_setting('config_file'), current_setting('log_directory')";
-    let row = server.connect().await?.row(sql).await?;
-    let (end, size): (u64, _) = (parse_column(&row, 0)?, SegmentSize(parse_column(&row, 1)?));
+    let RewindTarget { timeline, end, segment_bytes, config_file, log_directory } =
+        supervisor.describe(server).await?;
+    let size = SegmentSize(segment_bytes);
     ensure!(size.0.is_power_of_two(), "PostgreSQL has sent an invalid segment size");
-    let config_file: PathBuf = parse_column(&row, 2)?;
-    let timeline = server.timeline().await?;
     let saved = server.beside(&format!("saved-{timeline}-{end}"));
     save_log(server, &saved, size, shared_offset..end).await?;
     let own_entries = site_files::list(&server.home, &server.directory, &config_file);
     site_files::save(&own_entries, &saved)?;
-    let log_directory: PathBuf = parse_column(&row, 3)?;
     // The primary needs its standby more than the operator needs these files.
     let result = server_logs::save(server.directory.clone(), log_directory, saved.clone()).await;
     let warning = result.err().map(|error| format!("not all server logs are saved: {error:#}"));

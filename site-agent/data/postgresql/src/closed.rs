@@ -1,0 +1,205 @@
+//! Manages a closed standby, which is consistent but admits no session, by files and signals.
+//!
+//! A transaction with over 64 subtransactions overflows the snapshots in the log. A recovery that
+//! begins there opens only after further log or a promotion, and each of these needs a position.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tierce_driver_api::tools::{blocking, run, wait_until};
+use tierce_driver_api::{Peer, Result, ensure};
+use tierce_sys::process::ProgramRunner;
+use tierce_ticket::data::{
+    CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
+};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use crate::Postgresql;
+use crate::conf_file::{Configuration, format_line};
+use crate::control::{ClusterState, ControlData, LockFile, PostmasterStatus};
+use crate::lsn::Lsn;
+use crate::rejoin::RewindTarget;
+use crate::remote::RemoteServer;
+use crate::server::list_stems;
+use crate::settings::SYNCHRONOUS_STANDBYS;
+use crate::slots::slot_name;
+use crate::synchronous::{format_names, parse_names};
+use crate::upstream::{STANDBY_STOP_TIMEOUT, format_conninfo, parse_conninfo};
+use crate::wal_scan::WalScan;
+
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// An ordinary start can have gigabytes of log before its first snapshot.
+const SCAN_WAIT: Duration = Duration::from_millis(500);
+
+/// A scan belongs to one postmaster and one checkpoint. It outlives a cancelled observation.
+pub(crate) type SharedScan = Arc<Mutex<Option<((i32, Lsn), WalScan)>>>;
+
+#[derive(Debug)]
+pub(crate) struct ClosedStandby {
+    pub(crate) control: ControlData,
+    pid: i32,
+    end: Lsn,
+    conninfo: String,
+    has_receiver: bool,
+    synchronous: BTreeSet<StandbyName>,
+}
+
+impl Postgresql {
+    /// Returns `None` for any other server, and in case of doubt.
+    pub(crate) async fn find_closed_standby(&self) -> Option<ClosedStandby> {
+        let server = &self.server;
+        let lock = server.lock_file().filter(|_| server.has_only_standby_signal())?;
+        self.refuses_sessions(&lock).await.then_some(())?;
+        // A crashed primary enters this state only at the end of its log.
+        let control = server.control_data().await.ok()?;
+        (control.state == ClusterState::InArchiveRecovery).then_some(())?;
+        let consistent_at = control.consistent_at?;
+
+        // These precede the scan, because the position is final only if nothing adds to the log.
+        let settings = Configuration::read(&self.params.config_file, &server.directory).ok()?;
+        let conninfo = settings.get("primary_conninfo").unwrap_or_default().to_owned();
+        let synchronous = parse_names(settings.get(SYNCHRONOUS_STANDBYS).unwrap_or_default());
+        let pids = server.helper.server_pids(&server.directory).await.ok()?;
+        pids.contains(&lock.pid).then_some(())?;
+        let read_title = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
+        let titles: Vec<_> = pids.into_iter().filter_map(read_title).collect();
+        let has_receiver = titles.iter().any(|title| title.contains(": walreceiver"));
+
+        let end = timeout(SCAN_WAIT, self.scan_log(lock.pid, &control)).await.ok()?.ok()??;
+        // A restartpoint removes segments, and the scan would take that gap for the end.
+        (server.control_data().await.ok()?.redo == control.redo).then_some(())?;
+        let size = control.wal_layout.segment_size.get();
+        let last_segment = Lsn(end.0.checked_sub(1)?).segment_file(control.timeline, size);
+        // The time limit of a promotion must not interrupt a long replay, or the sync before it.
+        let has_replayed = settings.flag("update_process_title") == Some(false)
+            || titles
+                .iter()
+                .filter_map(|title| {
+                    let (_, activity) = title.split_once(": startup ")?;
+                    activity
+                        .strip_prefix("recovering ")
+                        .or_else(|| activity.strip_prefix("waiting for "))
+                })
+                .any(|segment| segment >= last_segment.as_str());
+        let is_final = conninfo.is_empty()
+            && settings.get("restore_command").is_none_or(str::is_empty)
+            && !has_receiver
+            && has_replayed;
+        (end >= consistent_at && (is_final || parse_conninfo(&conninfo).is_some())).then_some(
+            ClosedStandby { control, pid: lock.pid, end, conninfo, has_receiver, synchronous },
+        )
+    }
+
+    async fn refuses_sessions(&self, lock: &LockFile) -> bool {
+        if lock.status != PostmasterStatus::Ready {
+            return lock.status == PostmasterStatus::Starting;
+        }
+        if self.status_reader.has_session() {
+            return false;
+        }
+        // The file still says "ready" after the crash of a backend. A full server yields 0 here.
+        let mut ping = self.server.command("pg_isready");
+        ping.args(["-h", &lock.socket_dir, "-p", &lock.port.to_string()]);
+        let output = ProgramRunner::foreground(PING_TIMEOUT).output(&mut ping).await;
+        output.is_ok_and(|output| output.status.code() == Some(1))
+    }
+
+    async fn scan_log(&self, pid: i32, control: &ControlData) -> Result<Option<Lsn>> {
+        let (mut kept, control) = (Arc::clone(&self.wal_scan).lock_owned().await, control.clone());
+        let folder = self.server.directory.join("pg_wal");
+        blocking(move || {
+            // A later timeline begins with a checkpoint, which opens the server.
+            let timeline = |name: &String| u32::from_str_radix(name.get(..8)?, 16).ok();
+            let is_later =
+                |name: &String| name.len() == 24 && timeline(name) > Some(control.timeline);
+            if list_stems(&folder, "")?.iter().any(is_later) {
+                return Ok(None);
+            }
+            let key = (pid, control.redo);
+            kept.take_if(|(old, _)| *old != key);
+            kept.get_or_insert_with(|| (key, WalScan::new(folder, &control))).1.find_closed_end()
+        })
+        .await
+    }
+
+    pub(crate) async fn observe_closed(&self, closed: &ClosedStandby) -> Result<StoreObservation> {
+        let name = self.standby_name_for(&closed.pid.to_string()).await?;
+        let (used_name, upstream) = parse_conninfo(&closed.conninfo).unzip();
+        let text = "it admits no reader until a transaction with many savepoints ends";
+        let mut observation = StoreObservation {
+            role: CopyRole::Standby,
+            health: StoreHealth::Serving,
+            system_id: closed.control.system_identifier.to_string(),
+            position: Some(Position { timeline: closed.control.timeline, offset: closed.end.0 }),
+            standby_id: name.id,
+            max_timeline: self.archived_timeline.get(),
+            streaming: closed.has_receiver && used_name == Some(name),
+            upstream,
+            synchronous: closed.synchronous.clone(),
+            ..StoreObservation::default()
+        };
+        observation.warnings.insert(WarningKind::Other, text.to_owned());
+        Ok(observation)
+    }
+
+    pub(crate) async fn follow_closed(&self, closed: &ClosedStandby, peer: &Peer) -> Result<()> {
+        let name = self.standby_name_for(&closed.pid.to_string()).await?;
+        let conninfo = format_conninfo(&peer.address, &name, &peer.name);
+        let slot = format_line("primary_slot_name", &slot_name(&name.copy));
+        self.write_upstream_file(&(format_line("primary_conninfo", &conninfo) + &slot)).await?;
+        self.pg_ctl("reload").await?;
+        RemoteServer::new(&peer.address).identify(&self.server).await?;
+        ensure!(
+            conninfo != closed.conninfo || closed.has_receiver,
+            "it receives no log from {}; see the log of PostgreSQL, or reseed this copy",
+            peer.name
+        );
+        Ok(())
+    }
+
+    /// Nothing would confirm a reload, so the server stops. Its next start has no upstream.
+    pub(crate) async fn disconnect_closed(&self, closed: &ClosedStandby) -> Result<()> {
+        if !closed.conninfo.is_empty() {
+            self.crash_tracker.take();
+            self.server.stop(STANDBY_STOP_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn synchronize_closed(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
+        if !standbys.is_empty() {
+            let _ = crate::fallback::write(&self.server, true).await; // `reconcile` repeats it
+        }
+        self.server.write_synchronous_names(&format_names(standbys)).await?;
+        self.pg_ctl("reload").await
+    }
+
+    /// Returns when the server admits sessions.
+    pub(crate) async fn promote_closed(&self) -> Result<()> {
+        self.pg_ctl("promote").await?;
+        let is_open = async || {
+            ensure!(self.server.is_running().await?, "PostgreSQL has ended during its promotion");
+            Ok(self.session().await.is_ok())
+        };
+        wait_until(Duration::MAX, is_open).await.map(drop)
+    }
+
+    pub(crate) fn closed_rewind_target(&self, closed: &ClosedStandby) -> Result<RewindTarget> {
+        let settings = self.operator_configuration()?;
+        Ok(RewindTarget {
+            timeline: closed.control.timeline,
+            end: closed.end.0,
+            segment_bytes: closed.control.wal_layout.segment_size.get(),
+            config_file: self.params.config_file.clone(),
+            log_directory: settings.get("log_directory").unwrap_or("log").into(),
+        })
+    }
+
+    async fn pg_ctl(&self, action: &str) -> Result<()> {
+        let mut command = self.server.command("pg_ctl");
+        run(command.args([action, "--no-wait", "-D"]).arg(&self.server.directory)).await.map(drop)
+    }
+}

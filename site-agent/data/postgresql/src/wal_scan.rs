@@ -1,0 +1,121 @@
+//! Reads the log of one timeline, to learn where it ends and whether it opens a hot standby.
+//!
+//! `pg_waldump` names the end only in an error message, and not at all at the end of a segment.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use tierce_driver_api::{Context as _, Result};
+
+use crate::control::ControlData;
+use crate::lsn::{Lsn, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES, WalLayout};
+
+const RECORD_HEADER_BYTES: usize = 24;
+/// Each kind of record is a resource manager, and the upper half of `xl_info`.
+const SHUTDOWN_CHECKPOINT: (u8, u8) = (0, 0x00);
+const SWITCH: (u8, u8) = (0, 0x40);
+const RUNNING_XACTS: (u8, u8) = (8, 0x10);
+/// The length of the main data follows this tag in one byte, and any other tag in four.
+const SHORT_DATA: u8 = 255;
+/// A page with this flag replaces the rest of a torn record.
+const OVERWRITES_RECORD: u16 = 8;
+
+#[derive(Debug)]
+pub(crate) struct WalScan {
+    folder: PathBuf,
+    layout: WalLayout,
+    timeline: u32,
+    /// The start of the last valid record.
+    previous: Option<u64>,
+    end: u64,
+    /// The server opens when all transactions before this one have ended.
+    awaited_xid: Option<u32>,
+    page: Option<(u64, Vec<u8>)>,
+}
+
+impl WalScan {
+    pub(crate) fn new(folder: PathBuf, control: &ControlData) -> Self {
+        let (layout, timeline, end) = (control.wal_layout, control.timeline, control.redo.0);
+        Self { folder, layout, timeline, end, previous: None, awaited_xid: None, page: None }
+    }
+
+    /// Returns the end of the log, if it has only overflowed snapshots. A later call resumes there.
+    pub(crate) fn find_closed_end(&mut self) -> Result<Option<Lsn>> {
+        self.page = None;
+        while let Some((start, mut end, record)) = self.read_record()? {
+            match (record[17], record[16] & 0xF0) {
+                SHUTDOWN_CHECKPOINT => return Ok(None),
+                RUNNING_XACTS if self.opens_standby(&record)? => return Ok(None),
+                SWITCH => end = end.next_multiple_of(self.layout.segment_size.get()),
+                _ => {}
+            }
+            (self.previous, self.end) = (Some(start), end);
+        }
+        Ok(self.awaited_xid.map(|_| Lsn(self.end)))
+    }
+
+    fn opens_standby(&mut self, record: &[u8]) -> Result<bool> {
+        let is_short = field(record, RECORD_HEADER_BYTES)? == [SHORT_DATA];
+        let data = RECORD_HEADER_BYTES + if is_short { 2 } else { 5 };
+        let is_overflowed = field(record, data + 8)? != [0];
+        let next_xid = u32::from_ne_bytes(field(record, data + 12)?);
+        let oldest_xid = u32::from_ne_bytes(field(record, data + 16)?);
+        let awaited = *self.awaited_xid.get_or_insert(next_xid);
+        Ok(!is_overflowed || oldest_xid.wrapping_sub(awaited).cast_signed() >= 0)
+    }
+
+    /// Returns the start, the end and the bytes of the next record, if it is whole and valid.
+    fn read_record(&mut self) -> Result<Option<(u64, u64, Vec<u8>)>> {
+        let WalLayout { alignment, page_size, segment_size } = self.layout;
+        let (mut start, mut offset, mut length) = (0, self.end, 0);
+        let mut record = Vec::new();
+        while record.is_empty() || record.len() < length {
+            let Some(page) = self.read_page(offset - offset % page_size)? else { return Ok(None) };
+            if offset % page_size == 0 {
+                let is_first = offset % segment_size == 0;
+                let header = if is_first { SEGMENT_HEADER_BYTES } else { PAGE_HEADER_BYTES };
+                offset += header.next_multiple_of(alignment.get());
+                if u16::from_ne_bytes(field(page, 2)?) & OVERWRITES_RECORD != 0 {
+                    record.clear();
+                }
+            }
+            let rest = &page[(offset % page_size) as usize..];
+            if record.is_empty() {
+                (start, length) = (offset, u32::from_ne_bytes(field(rest, 0)?) as usize);
+                if length < RECORD_HEADER_BYTES {
+                    return Ok(None);
+                }
+            }
+            let count = rest.len().min(length - record.len());
+            record.extend(&rest[..count]);
+            offset += count as u64;
+        }
+        let link = u64::from_ne_bytes(field(&record, 8)?);
+        let crc = crc32c::crc32c(&record[RECORD_HEADER_BYTES..]);
+        let is_valid = self.previous.is_none_or(|previous| previous == link)
+            && crc32c::crc32c_append(crc, &record[..20]) == u32::from_ne_bytes(field(&record, 20)?);
+        Ok(is_valid.then(|| (start, offset.next_multiple_of(alignment.get()), record)))
+    }
+
+    /// Returns `None` for a page that is missing, unwritten or recycled.
+    fn read_page(&mut self, address: u64) -> Result<Option<&[u8]>> {
+        if self.page.as_ref().is_none_or(|(cached, _)| *cached != address) {
+            let name = Lsn(address).segment_file(self.timeline, self.layout.segment_size.get());
+            let file = match File::open(self.folder.join(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                file => file?,
+            };
+            let mut page = vec![0; self.layout.page_size.get() as usize];
+            file.read_exact_at(&mut page, address % self.layout.segment_size)?;
+            self.page =
+                (u64::from_ne_bytes(field(&page, 8)?) == address).then_some((address, page));
+        }
+        Ok(self.page.as_ref().map(|(_, page)| page.as_slice()))
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], offset: usize) -> Result<[u8; N]> {
+    bytes.get(offset..).and_then(<[u8]>::first_chunk).copied().context("a log record is too short")
+}

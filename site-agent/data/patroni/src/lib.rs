@@ -39,7 +39,7 @@ use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::{Session, quote_literal};
 use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
 use tierce_ticket::data::{
-    CommitWait, CopyRole, StandbyName, StoreObservation, StoreWarnings, WarningKind,
+    CommitWait, CopyRole, StandbyName, StoreHealth, StoreObservation, StoreWarnings, WarningKind,
 };
 use tierce_ticket::ids::CopyName;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -49,7 +49,7 @@ use crate::cluster::{Cluster, DETACHED_PREFIX, DynamicConfig, Endpoint, Membersh
 use crate::config::PatroniConfig;
 use crate::directory::DataDirectory;
 use crate::limits::LimitChange;
-use crate::readiness::ReadinessTracker;
+use crate::readiness::{CLOSED_PROBLEM, ReadinessTracker};
 use crate::rest::{REQUEST_TIMEOUT, RestClient};
 
 /// A Patroni that hangs delays each observation by this time.
@@ -376,6 +376,12 @@ impl Driver for Patroni {
             .status_reader
             .observe(&server, others, |status| membership.upstream(&status.restore_command))
             .await?;
+        if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
+            && self.stays_closed().await
+        {
+            observation.health = StoreHealth::Stuck;
+            observation.problem = Some(CLOSED_PROBLEM.to_owned());
+        }
         observation.warnings.extend(self.warnings.borrow().clone());
         if observation.role == CopyRole::Primary
             && !observation.synchronous.is_empty()
@@ -527,6 +533,7 @@ impl Driver for Patroni {
                 {
                     break;
                 }
+                ensure!(!self.stays_closed().await, "{CLOSED_PROBLEM}");
             }
             self.session().await?.replay_all().await?;
             if !std::mem::take(&mut may_restart) || !self.has_outdated_limit().await? {

@@ -14,6 +14,9 @@ use crate::{POLL_TIMEOUT, Patroni};
 /// Runs in single-user mode also end before the server is up.
 const MAX_ENDED_STARTS: u8 = 2;
 
+pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints keeps PostgreSQL \
+    from opening; reseed this copy when another one is the primary";
+
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessTracker {
     /// Comes from `reconcile`, because silent hosts would delay each observation.
@@ -57,6 +60,14 @@ impl ReadinessTracker {
 }
 
 impl Patroni {
+    /// Patroni neither promotes nor redirects a server that admits no session, and the
+    /// `restore_command` always fails. So waiting would not help.
+    pub(crate) async fn stays_closed(&self) -> bool {
+        let server = self.server();
+        let Ok(file) = self.server_config_file(&server.directory) else { return false };
+        self.status_reader.stays_closed(&server, &file).await
+    }
+
     /// Patroni shows nothing of an etcd that only refuses writes. A trial write would make Patroni
     /// reload, and would fill etcd's history. Silence proves nothing: Patroni may know other hosts.
     pub(crate) async fn find_unhealthy_etcd(&self) -> Option<String> {

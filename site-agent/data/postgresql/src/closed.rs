@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,9 +22,10 @@ use crate::Postgresql;
 use crate::conf_file::{Configuration, format_line};
 use crate::control::{ClusterState, ControlData, LockFile, PostmasterStatus};
 use crate::lsn::Lsn;
+use crate::observe::StatusReader;
 use crate::rejoin::RewindTarget;
 use crate::remote::RemoteServer;
-use crate::server::list_stems;
+use crate::server::{LocalServer, list_stems};
 use crate::settings::SYNCHRONOUS_STANDBYS;
 use crate::slots::slot_name;
 use crate::synchronous::{format_names, parse_names};
@@ -44,22 +46,30 @@ pub(crate) struct ClosedStandby {
     end: Lsn,
     conninfo: String,
     has_receiver: bool,
+    has_restore_command: bool,
+    /// It has replayed its log, and has no upstream.
+    is_idle: bool,
     synchronous: BTreeSet<StandbyName>,
 }
 
-impl Postgresql {
+impl StatusReader {
+    /// True for a closed standby that has replayed its log and has no upstream. Only a promotion or
+    /// its `restore_command` could open it.
+    pub async fn stays_closed(&self, server: &LocalServer, config_file: &Path) -> bool {
+        self.find_closed(server, config_file).await.is_some_and(|closed| closed.is_idle)
+    }
+
     /// Returns `None` for any other server, and in case of doubt.
-    pub(crate) async fn find_closed_standby(&self) -> Option<ClosedStandby> {
-        let server = &self.server;
+    async fn find_closed(&self, server: &LocalServer, config_file: &Path) -> Option<ClosedStandby> {
         let lock = server.lock_file().filter(|_| server.has_only_standby_signal())?;
-        self.refuses_sessions(&lock).await.then_some(())?;
+        self.refuses_sessions(server, &lock).await.then_some(())?;
         // A crashed primary enters this state only at the end of its log.
         let control = server.control_data().await.ok()?;
         (control.state == ClusterState::InArchiveRecovery).then_some(())?;
         let consistent_at = control.consistent_at?;
 
         // These precede the scan, because the position is final only if nothing adds to the log.
-        let settings = Configuration::read(&self.params.config_file, &server.directory).ok()?;
+        let settings = Configuration::read(config_file, &server.directory).ok()?;
         let conninfo = settings.get("primary_conninfo").unwrap_or_default().to_owned();
         let synchronous = parse_names(settings.get(SYNCHRONOUS_STANDBYS).unwrap_or_default());
         let pids = server.helper.server_pids(&server.directory).await.ok()?;
@@ -68,7 +78,8 @@ impl Postgresql {
         let titles: Vec<_> = pids.into_iter().filter_map(read_title).collect();
         let has_receiver = titles.iter().any(|title| title.contains(": walreceiver"));
 
-        let end = timeout(SCAN_WAIT, self.scan_log(lock.pid, &control)).await.ok()?.ok()??;
+        let end =
+            timeout(SCAN_WAIT, self.scan_log(server, lock.pid, &control)).await.ok()?.ok()??;
         // A restartpoint removes segments, and the scan would take that gap for the end.
         (server.control_data().await.ok()?.redo == control.redo).then_some(())?;
         let size = control.wal_layout.segment_size.get();
@@ -84,32 +95,43 @@ impl Postgresql {
                         .or_else(|| activity.strip_prefix("waiting for "))
                 })
                 .any(|segment| segment >= last_segment.as_str());
-        let is_final = conninfo.is_empty()
-            && settings.get("restore_command").is_none_or(str::is_empty)
-            && !has_receiver
-            && has_replayed;
-        (end >= consistent_at && (is_final || parse_conninfo(&conninfo).is_some())).then_some(
-            ClosedStandby { control, pid: lock.pid, end, conninfo, has_receiver, synchronous },
-        )
+        let is_idle = conninfo.is_empty() && !has_receiver && has_replayed;
+        let has_restore_command =
+            settings.get("restore_command").is_some_and(|text| !text.is_empty());
+        (end >= consistent_at).then_some(ClosedStandby {
+            control,
+            pid: lock.pid,
+            end,
+            conninfo,
+            has_receiver,
+            has_restore_command,
+            is_idle,
+            synchronous,
+        })
     }
 
-    async fn refuses_sessions(&self, lock: &LockFile) -> bool {
+    async fn refuses_sessions(&self, server: &LocalServer, lock: &LockFile) -> bool {
         if lock.status != PostmasterStatus::Ready {
             return lock.status == PostmasterStatus::Starting;
         }
-        if self.status_reader.has_session() {
+        if self.has_session() {
             return false;
         }
         // The file still says "ready" after the crash of a backend. A full server yields 0 here.
-        let mut ping = self.server.command("pg_isready");
+        let mut ping = server.command("pg_isready");
         ping.args(["-h", &lock.socket_dir, "-p", &lock.port.to_string()]);
         let output = ProgramRunner::foreground(PING_TIMEOUT).output(&mut ping).await;
         output.is_ok_and(|output| output.status.code() == Some(1))
     }
 
-    async fn scan_log(&self, pid: i32, control: &ControlData) -> Result<Option<Lsn>> {
+    async fn scan_log(
+        &self,
+        server: &LocalServer,
+        pid: i32,
+        control: &ControlData,
+    ) -> Result<Option<Lsn>> {
         let (mut kept, control) = (Arc::clone(&self.wal_scan).lock_owned().await, control.clone());
-        let folder = self.server.directory.join("pg_wal");
+        let folder = server.directory.join("pg_wal");
         blocking(move || {
             // A later timeline begins with a checkpoint, which opens the server.
             let timeline = |name: &String| u32::from_str_radix(name.get(..8)?, 16).ok();
@@ -123,6 +145,15 @@ impl Postgresql {
             kept.get_or_insert_with(|| (key, WalScan::new(folder, &control))).1.find_closed_end()
         })
         .await
+    }
+}
+
+impl Postgresql {
+    /// Returns a closed standby whose position is final, or which follows another copy.
+    pub(crate) async fn find_closed_standby(&self) -> Option<ClosedStandby> {
+        let closed = self.status_reader.find_closed(&self.server, &self.params.config_file).await?;
+        let is_final = closed.is_idle && !closed.has_restore_command;
+        (is_final || parse_conninfo(&closed.conninfo).is_some()).then_some(closed)
     }
 
     pub(crate) async fn observe_closed(&self, closed: &ClosedStandby) -> Result<StoreObservation> {

@@ -65,7 +65,6 @@ pub struct Postgresql {
     warnings: RefCell<StoreWarnings>,
     login_check: RefCell<Option<readiness::LoginCheck>>,
     unlogged_table_scan: std::rc::Rc<readiness::UnloggedTableScan>,
-    wal_scan: closed::SharedScan,
     archive_task: ArchiveTask,
     gap_filler: RefCell<timeline_gaps::GapFiller>,
     /// The greatest foreign timeline that was found in the archive, or 0.
@@ -119,7 +118,6 @@ impl Driver for Postgresql {
             warnings: RefCell::default(),
             login_check: RefCell::default(),
             unlogged_table_scan: std::rc::Rc::default(),
-            wal_scan: closed::SharedScan::default(),
             archive_task: ArchiveTask::default(),
             gap_filler: RefCell::default(),
             archived_timeline: Cell::default(),

@@ -181,6 +181,7 @@ pub struct StatusReader {
     /// Only a standby needs it. At a primary, monitoring tools would take it for a replica.
     wal_sender: RefCell<Option<Session>>,
     admission: RefCell<AdmissionProbe>,
+    pub(crate) wal_scan: crate::closed::SharedScan,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if the server cannot be queried")]

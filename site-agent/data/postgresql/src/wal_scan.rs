@@ -119,3 +119,94 @@ impl WalScan {
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> Result<[u8; N]> {
     bytes.get(offset..).and_then(<[u8]>::first_chunk).copied().context("a log record is too short")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE_BYTES: usize = 128;
+    const SEGMENT_BYTES: usize = 1024;
+    const INSERT: (u8, u8) = (10, 0x00);
+
+    /// The first segment of a log.
+    #[derive(Default)]
+    struct Segment {
+        bytes: Vec<u8>,
+        previous: u64,
+    }
+
+    impl Segment {
+        /// Returns the end of the record.
+        fn append(&mut self, (manager, info): (u8, u8), body: &[u8]) -> Lsn {
+            let length = u32::try_from(RECORD_HEADER_BYTES + body.len()).unwrap().to_ne_bytes();
+            let link = self.previous.to_ne_bytes();
+            let header = [&length[..], &[0; 4], &link, &[info, manager, 0, 0]].concat();
+            let crc = crc32c::crc32c_append(crc32c::crc32c(body), &header).to_ne_bytes();
+            for (index, byte) in [&header[..], &crc, body].concat().into_iter().enumerate() {
+                let offset = self.bytes.len();
+                if offset.is_multiple_of(PAGE_BYTES) {
+                    self.bytes.extend([[0; 8], (offset as u64).to_ne_bytes()].concat());
+                    self.bytes.resize(offset + if offset == 0 { 40 } else { 24 }, 0);
+                }
+                if index == 0 {
+                    self.previous = self.bytes.len() as u64;
+                }
+                self.bytes.push(byte);
+            }
+            self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
+            Lsn(self.bytes.len() as u64)
+        }
+
+        fn append_snapshot(&mut self, is_overflowed: bool, next_xid: u32, oldest_xid: u32) -> Lsn {
+            let (next, oldest) = (next_xid.to_ne_bytes(), oldest_xid.to_ne_bytes());
+            let flag = [u8::from(is_overflowed), 0, 0, 0];
+            let body = [&[SHORT_DATA, 20][..], &[0; 8], &flag, &next, &oldest].concat();
+            self.append(RUNNING_XACTS, &body)
+        }
+
+        fn scan(&self) -> Option<Lsn> {
+            let folder = tempfile::tempdir().unwrap();
+            let mut bytes = self.bytes.clone();
+            bytes.resize(SEGMENT_BYTES, 0);
+            let name = Lsn(0).segment_file(1, SEGMENT_BYTES as u64);
+            std::fs::write(folder.path().join(name), bytes).unwrap();
+            let [alignment, page_size, segment_size] = [8, PAGE_BYTES, SEGMENT_BYTES]
+                .map(|size| std::num::NonZeroU64::new(size as u64).unwrap());
+            let mut scan = WalScan {
+                folder: folder.path().into(),
+                layout: WalLayout { alignment, page_size, segment_size },
+                timeline: 1,
+                previous: None,
+                end: 0,
+                awaited_xid: None,
+                page: None,
+            };
+            scan.find_closed_end().unwrap()
+        }
+    }
+
+    #[test]
+    fn log_ends_after_the_last_intact_record() {
+        for length in 8..3 * PAGE_BYTES {
+            let mut segment = Segment::default();
+            segment.append_snapshot(true, 200, 100);
+            let intact_end = segment.append(INSERT, &vec![1; length]);
+            let end = segment.append(INSERT, &[1; 64]);
+            assert_eq!(segment.scan(), Some(end), "{length}");
+            segment.bytes.pop();
+            assert_eq!(segment.scan(), Some(intact_end), "{length}");
+        }
+    }
+
+    #[test]
+    fn standby_opens_with_a_whole_snapshot_or_after_the_old_transactions() {
+        for (is_overflowed, oldest_xid, is_closed) in
+            [(true, u32::MAX - 1, true), (true, 5, false), (false, u32::MAX - 1, false)]
+        {
+            let mut segment = Segment::default();
+            segment.append_snapshot(true, u32::MAX, u32::MAX - 100);
+            let end = segment.append_snapshot(is_overflowed, 100, oldest_xid);
+            assert_eq!(segment.scan(), is_closed.then_some(end), "{oldest_xid}");
+        }
+    }
+}

@@ -157,7 +157,7 @@ impl Postgresql {
     }
 
     pub(crate) async fn observe_closed(&self, closed: &ClosedStandby) -> Result<StoreObservation> {
-        let name = self.standby_name_for(&closed.pid.to_string()).await?;
+        let name = self.standby_name_for_start(&closed.pid.to_string()).await?;
         let (used_name, upstream) = parse_conninfo(&closed.conninfo).unzip();
         let text = "it admits no reader until a transaction with many savepoints ends";
         let mut observation = StoreObservation {
@@ -177,7 +177,7 @@ impl Postgresql {
     }
 
     pub(crate) async fn follow_closed(&self, closed: &ClosedStandby, peer: &Peer) -> Result<()> {
-        let name = self.standby_name_for(&closed.pid.to_string()).await?;
+        let name = self.standby_name_for_start(&closed.pid.to_string()).await?;
         let conninfo = format_conninfo(&peer.address, &name, &peer.name);
         let slot = format_line("primary_slot_name", &slot_name(&name.copy));
         self.write_upstream_file(&(format_line("primary_conninfo", &conninfo) + &slot)).await?;
@@ -208,7 +208,7 @@ impl Postgresql {
         self.pg_ctl("reload").await
     }
 
-    /// Returns when the server admits sessions.
+    /// Returns when the server admits sessions. Only the caller's timeout bounds the wait.
     pub(crate) async fn promote_closed(&self) -> Result<()> {
         self.pg_ctl("promote").await?;
         let is_open = async || {

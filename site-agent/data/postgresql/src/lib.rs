@@ -337,7 +337,7 @@ impl Driver for Postgresql {
 
 #[async_trait(?Send)]
 impl rejoin::Supervisor for Postgresql {
-    async fn describe(&self, server: &LocalServer) -> Result<rejoin::RewindTarget> {
+    async fn read_rewind_target(&self, server: &LocalServer) -> Result<rejoin::RewindTarget> {
         match self.find_closed_standby().await {
             Some(closed) => self.closed_rewind_target(&closed),
             None => rejoin::RewindTarget::query(server).await,

@@ -73,14 +73,14 @@ impl crate::observe::StatusReader {
 impl Postgresql {
     /// The id changes with each start of the server, whoever makes it, and with each `rename`.
     pub(crate) async fn standby_name(&self, status: &ServerStatus) -> Result<StandbyName> {
-        self.standby_name_for(&status.started_at).await
+        self.standby_name_for_start(&status.started_at).await
     }
 
-    /// `start` distinguishes the starts of the server.
-    pub(crate) async fn standby_name_for(&self, start: &str) -> Result<StandbyName> {
+    /// `start_id` differs for each start of the server: its start time, or else its process id.
+    pub(crate) async fn standby_name_for_start(&self, start_id: &str) -> Result<StandbyName> {
         let sources = ["/proc/sys/kernel/random/boot_id".into(), self.nonce_file().await?];
         let random = sources.map(|file| fs::read(file).unwrap_or_default()).concat();
-        let id = crc32c::crc32c_append(crc32c::crc32c(&random), start.as_bytes());
+        let id = crc32c::crc32c_append(crc32c::crc32c(&random), start_id.as_bytes());
         Ok(StandbyName { copy: self.spec.local_copy.clone(), id: Some(StandbyId(id)) })
     }
 

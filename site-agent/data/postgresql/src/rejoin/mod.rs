@@ -33,8 +33,8 @@ pub trait Supervisor {
     /// clean unless it needs much of `timeout`.
     async fn halt(&self, timeout: Duration) -> Result<LocalServer>;
 
-    /// Describes the running standby before its rewind.
-    async fn describe(&self, server: &LocalServer) -> Result<RewindTarget> {
+    /// The standby must still run.
+    async fn read_rewind_target(&self, server: &LocalServer) -> Result<RewindTarget> {
         RewindTarget::query(server).await
     }
 

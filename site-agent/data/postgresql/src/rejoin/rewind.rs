@@ -145,7 +145,7 @@ pub async fn rewind(
     let read_files = READ_SOURCE_FILES.replace(":skipped", site_files::SERVER_FOLDERS);
     remote.query(server, &read_files).await.context("cannot read the primary's files")?;
     let RewindTarget { timeline, end, segment_bytes, config_file, log_directory } =
-        supervisor.describe(server).await?;
+        supervisor.read_rewind_target(server).await?;
     let size = SegmentSize(segment_bytes);
     ensure!(size.0.is_power_of_two(), "PostgreSQL has sent an invalid segment size");
     let saved = server.beside(&format!("saved-{timeline}-{end}"));

@@ -2,7 +2,6 @@
 
 mod error;
 pub(crate) mod expiry_self_test;
-mod forwarding;
 pub(crate) mod repair;
 
 use crate::clock::{Deadline, SuspendDetector};
@@ -13,8 +12,8 @@ use crate::limits::{
 use crate::netlink::{NetlinkFamily, NetlinkSocket};
 use crate::ruleset::{
     BatchSequenceNumbers, LAYOUT_MARKER_SET_NAME, NftBatch, NftOperation, SELF_TEST_SET_NAME,
-    TableFamily, build_dump_request, expected_rule_count, guarded_set_name, is_forwarding_rule,
-    open_set_name, parse_set_elements, parse_set_name, policy_set_name,
+    TableFamily, build_dump_request, expected_rule_count, guarded_set_name, open_set_name,
+    parse_set_elements, parse_set_name, policy_set_name,
 };
 use nix::errno::Errno;
 use std::collections::BTreeMap;
@@ -48,7 +47,7 @@ pub enum ShutPolicy {
     Reject,
     /// Drops what this host receives or sends, but lets it forward packets, so that its containers
     /// reach the holder. A service to which this host routes the address is then not gated.
-    /// Turns connection tracking on, to drop the packets that NAT translates from or to it.
+    /// Drops a packet if another rule gives it that source, or takes that destination from it.
     Forward,
 }
 
@@ -220,7 +219,6 @@ impl Gate {
     /// # Errors
     ///
     /// Fails if `address` is not guarded or the kernel rejects the change.
-    /// `ShutPolicy::Forward` also fails without `nft_ct`, and leaves the policy as it was.
     pub fn set_shut_policy(
         &mut self,
         address: IpAddr,
@@ -228,9 +226,6 @@ impl Gate {
     ) -> Result<(), GateError> {
         if !self.is_open_by_address.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
-        }
-        if policy == ShutPolicy::Forward {
-            self.enable_forwarding()?;
         }
         let has_changed = self.update_intents(&[address], |intent| intent.shut_policy = policy);
         for candidate in ShutPolicy::ALL {
@@ -656,14 +651,6 @@ impl Gate {
     }
 
     fn has_all_rules(&mut self, table: TableFamily) -> Result<bool, GateError> {
-        Ok(self.count_rules(table, |rule| !is_forwarding_rule(rule))? == expected_rule_count(table))
-    }
-
-    fn count_rules(
-        &mut self,
-        table: TableFamily,
-        filter: fn(&[u8]) -> bool,
-    ) -> Result<usize, GateError> {
         let mut count = 0;
         let seq = self.socket.next_seq();
         build_dump_request(
@@ -673,9 +660,9 @@ impl Gate {
             table,
             None,
         );
-        let result = self.socket.dump(seq, |rule| count += usize::from(filter(rule.body)));
+        let result = self.socket.dump(seq, |_| count += 1);
         result.map_err(|errno| table_error_from_errno("read the rules", errno))?;
-        Ok(count)
+        Ok(count == expected_rule_count(table))
     }
 }
 

@@ -14,14 +14,19 @@
 //! they send the client a TCP reset or an ICMP error. For outgoing packets, they let these replies
 //! out, although the source address is shut.
 //!
-//! The chain `prerouting` runs before connection tracking and address translation, and
-//! `postrouting` after them. So a translated flow is gated by the address on the wire.
+//! The chain `prerouting` runs before all other chains, and `postrouting` after them. So a packet
+//! is gated by the address on the wire, however other rules translate it.
 //!
-//! For the addresses in `forwarded`, `prerouting` leaves the decision to `input`, and `postrouting`
-//! jumps to the chain `forwarding`. That chain accepts a packet unless NAT gave it that source
-//! address. It is empty until an address needs it, because its rules turn connection tracking on.
-//! An empty chain accepts nothing, so the packet returns and is dropped. The chain `translated`
-//! comes with those rules. It runs after destination NAT, which hides the address from `input`.
+//! A packet may pass through with a shut address in `forwarded`, but must neither gain that source
+//! nor lose that destination on the way. So one chain tags the packet, and a later one compares the
+//! tag with the address and clears it:
+//!
+//! ```text
+//! prerouting ─► others ─► prerouting_end ─► routing ─► forward ─► others ─► postrouting
+//!    tag                     compare                     tag                  compare
+//! ```
+//! The tag is the packet's priority, because other rules overwrite the mark and route by it, and
+//! can turn connection tracking off. Routing resets the priority, hence the second round.
 //!
 //! Attribute numbers are those of `linux/netfilter/nf_tables.h`.
 
@@ -36,11 +41,11 @@ pub(crate) const TABLE_NAME: &str = "tierce";
 pub(crate) const SELF_TEST_SET_NAME: &str = "probe";
 /// An empty set, whose name has the version of the rules. It tells a later process whether it may
 /// adopt the table. A new version shuts the addresses of a holder that upgrades.
-pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout3";
-const FORWARDING_CHAIN_NAME: &str = "forwarding";
-const TRANSLATED_CHAIN_NAME: &str = "translated";
-const FORWARDING_CHAIN_NAMES: [&str; 2] = [FORWARDING_CHAIN_NAME, TRANSLATED_CHAIN_NAME];
-pub(crate) const FORWARDING_RULE_COUNT: usize = 7;
+pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout4";
+/// A bridge uses `i32::MIN` to skip the chains that a packet has passed already.
+const FIRST_CHAIN_PRIORITY: i32 = i32::MIN + 1;
+/// Connection tracking uses `i32::MAX` to confirm the packets that no chain has dropped.
+const LAST_CHAIN_PRIORITY: i32 = i32::MAX - 1;
 
 const NFTABLES_SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
@@ -76,6 +81,17 @@ pub(crate) enum TableFamily {
 enum AddressField {
     Source,
     Destination,
+}
+
+impl AddressField {
+    /// Returns the priority of a packet that had a shut, forwarded address in this field. The
+    /// values are arbitrary, but unlikely to name a traffic class.
+    fn tag(self) -> u32 {
+        match self {
+            Self::Source => 0x71ce_1000,
+            Self::Destination => 0x71ce_2000,
+        }
+    }
 }
 
 pub(crate) fn guarded_set_name(v6: bool) -> &'static str {
@@ -158,17 +174,13 @@ impl<'a> NftBatch<'a> {
         self.builder.put_str(1, TABLE_NAME);
     }
 
-    fn flush_rules(&mut self, table: TableFamily) {
-        self.start_operation(NftOperation::DelRule, 0, table);
-        self.builder.put_str(1, TABLE_NAME);
-    }
-
     /// Creates the table with its sets, chains and rules. If the table exists, its rules are
     /// replaced, and the elements of its sets are kept.
     pub(crate) fn create_table(&mut self, table: TableFamily) {
         self.start_operation(NftOperation::NewTable, NLM_F_CREATE, table);
         self.builder.put_str(1, TABLE_NAME);
-        self.flush_rules(table);
+        self.start_operation(NftOperation::DelRule, 0, table);
+        self.builder.put_str(1, TABLE_NAME);
         let families: &[bool] = if table == TableFamily::Inet { &[false, true] } else { &[false] };
         let mut id = 0;
         for v6 in families {
@@ -186,13 +198,12 @@ impl<'a> NftBatch<'a> {
         }
         if table == TableFamily::Inet {
             self.add_set(table, SELF_TEST_SET_NAME, id + 1, false, true);
-            self.start_chain(table, FORWARDING_CHAIN_NAME);
         }
-        for ChainSpec { name, hook, priority, matched_field, actions } in chain_specs(table) {
+        for ChainSpec { name, hook, priority, rules } in chain_specs(table) {
             self.add_chain(table, name, *hook, *priority);
             for v6 in families {
-                for action in *actions {
-                    self.add_rule(table, name, *v6, *matched_field, *action);
+                for (field, action) in *rules {
+                    self.add_rule(table, name, *v6, *field, *action);
                 }
             }
         }
@@ -214,14 +225,10 @@ impl<'a> NftBatch<'a> {
         }
     }
 
-    fn start_chain(&mut self, table: TableFamily, name: &str) {
+    fn add_chain(&mut self, table: TableFamily, name: &str, hook: u32, priority: i32) {
         self.start_operation(NftOperation::NewChain, NLM_F_CREATE, table);
         self.builder.put_str(1, TABLE_NAME);
         self.builder.put_str(3, name);
-    }
-
-    fn add_chain(&mut self, table: TableFamily, name: &str, hook: u32, priority: i32) {
-        self.start_chain(table, name);
         self.builder.put_nested(4, |out| {
             out.put_be32(1, hook);
             out.put_attr(2, &priority.to_be_bytes());
@@ -230,50 +237,7 @@ impl<'a> NftBatch<'a> {
         self.builder.put_str(7, "filter");
     }
 
-    fn append_rule(
-        &mut self,
-        table: TableFamily,
-        chain: &str,
-        fill: impl FnOnce(&mut MessageBuilder),
-    ) {
-        self.start_operation(NftOperation::NewRule, NLM_F_CREATE | 0x800, table); // 0x800: append
-        self.builder.put_str(1, TABLE_NAME);
-        self.builder.put_str(2, chain);
-        self.builder.put_nested(4, fill);
-    }
-
-    /// The batch fails with `ENOENT` if the table is missing, or if the kernel lacks `nft_ct`.
-    pub(crate) fn replace_forwarding_rules(&mut self) {
-        let table = TableFamily::Inet;
-        self.add_chain(table, TRANSLATED_CHAIN_NAME, NF_INET_PRE_ROUTING, 300);
-        for chain in FORWARDING_CHAIN_NAMES {
-            self.flush_rules(table);
-            self.builder.put_str(2, chain); // restricts the flush
-        }
-        // A flag's meaning depends on the direction. The holder's replies to a masqueraded
-        // container have `IPS_SRC_NAT` too, and must pass.
-        for (direction, source_flag, destination_flag) in [
-            (IP_CT_DIR_ORIGINAL, IPS_SRC_NAT, IPS_DST_NAT),
-            (IP_CT_DIR_REPLY, IPS_DST_NAT, IPS_SRC_NAT),
-        ] {
-            self.append_rule(table, FORWARDING_CHAIN_NAME, |out| {
-                put_nat_test(out, direction, source_flag);
-                put_counted_verdict(out, 0);
-            });
-            for (v6, key) in [(false, NFT_CT_DST_IP), (true, NFT_CT_DST_IP6)] {
-                self.append_rule(table, TRANSLATED_CHAIN_NAME, |out| {
-                    put_nat_test(out, direction, destination_flag);
-                    put_conntrack_load(out, key, Some(direction));
-                    put_shut_test(out, forwarded_set_name(v6), v6);
-                    put_counted_verdict(out, 0);
-                });
-            }
-        }
-        self.append_rule(table, FORWARDING_CHAIN_NAME, |out| put_counted_verdict(out, 1));
-    }
-
-    /// Appends a rule for one IP family. The rule applies `action` if the address in `field` is not
-    /// in the `open` set, but is in the set that belongs to the action.
+    /// Appends a rule for one IP family.
     fn add_rule(
         &mut self,
         table: TableFamily,
@@ -282,22 +246,24 @@ impl<'a> NftBatch<'a> {
         field: AddressField,
         action: RuleAction,
     ) {
-        self.append_rule(table, chain, |out| {
+        self.start_operation(NftOperation::NewRule, NLM_F_CREATE | 0x800, table); // 0x800: append
+        self.builder.put_str(1, TABLE_NAME);
+        self.builder.put_str(2, chain);
+        self.builder.put_nested(4, |out| {
             if table == TableFamily::Inet {
                 put_meta_load(out, 15); // nfproto
                 put_comparison(out, NFT_CMP_EQ, &[if v6 { 10 } else { 2 }]);
             }
-            let (offset, len) = address_offset_and_len(table, v6, field);
-            put_payload_load(out, NFT_PAYLOAD_NETWORK_HEADER, offset, len);
-            let match_set = match action {
-                RuleAction::Drop => guarded_set_name(v6),
-                RuleAction::AcceptForwarded | RuleAction::JumpToForwarding => {
-                    forwarded_set_name(v6)
-                }
-                _ => refused_set_name(v6),
-            };
-            put_shut_test(out, match_set, v6);
-            action.encode(out, v6);
+            if action.requires_tag() {
+                put_meta_load(out, NFT_META_PRIORITY);
+                put_comparison(out, NFT_CMP_EQ, &field.tag().to_ne_bytes());
+            }
+            if let Some(set) = action.required_set(v6) {
+                let (offset, len) = address_offset_and_len(table, v6, field);
+                put_payload_load(out, NFT_PAYLOAD_NETWORK_HEADER, offset, len);
+                put_shut_test(out, set, v6);
+            }
+            action.encode(out, v6, field);
         });
     }
 
@@ -391,16 +357,7 @@ const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
 const NFT_CMP_EQ: u32 = 0;
 const NFT_CMP_NEQ: u32 = 1;
-const NFT_JUMP: i32 = -3;
-const NFT_CT_DIRECTION: u32 = 1;
-const NFT_CT_STATUS: u32 = 2;
-const NFT_CT_DST_IP: u32 = 20;
-const NFT_CT_DST_IP6: u32 = 22;
-const NF_INET_PRE_ROUTING: u32 = 0;
-const IP_CT_DIR_ORIGINAL: u8 = 0;
-const IP_CT_DIR_REPLY: u8 = 1;
-const IPS_SRC_NAT: u32 = 1 << 4;
-const IPS_DST_NAT: u32 = 1 << 5;
+const NFT_META_PRIORITY: u32 = 2;
 pub(crate) const IPPROTO_TCP: u8 = 6;
 
 fn put_meta_load(out: &mut MessageBuilder, key: u32) {
@@ -410,21 +367,15 @@ fn put_meta_load(out: &mut MessageBuilder, key: u32) {
     });
 }
 
-fn put_conntrack_load(out: &mut MessageBuilder, key: u32, direction: Option<u8>) {
-    put_expression(out, "ct", |out| {
+fn put_priority_store(out: &mut MessageBuilder, priority: u32) {
+    put_expression(out, "immediate", |out| {
         out.put_be32(1, 1);
-        out.put_be32(2, key);
-        if let Some(direction) = direction {
-            out.put_attr(3, &[direction]);
-        }
+        out.put_nested(2, |out| out.put_attr(1, &priority.to_ne_bytes()));
     });
-}
-
-fn put_nat_test(out: &mut MessageBuilder, direction: u8, status_flag: u32) {
-    put_conntrack_load(out, NFT_CT_DIRECTION, None);
-    put_comparison(out, NFT_CMP_EQ, &[direction]);
-    put_conntrack_load(out, NFT_CT_STATUS, None);
-    put_flag_test(out, status_flag.to_ne_bytes());
+    put_expression(out, "meta", |out| {
+        out.put_be32(2, NFT_META_PRIORITY);
+        out.put_be32(3, 1);
+    });
 }
 
 /// Matches if the loaded address is in `match_set`, and is not open.
@@ -468,13 +419,9 @@ fn put_flag_test<const N: usize>(out: &mut MessageBuilder, mask: [u8; N]) {
 
 fn put_counted_verdict(out: &mut MessageBuilder, code: u32) {
     put_expression(out, "counter", |_| {});
-    put_verdict(out, |out| out.put_be32(1, code));
-}
-
-fn put_verdict(out: &mut MessageBuilder, fill: impl FnOnce(&mut MessageBuilder)) {
     put_expression(out, "immediate", |out| {
         out.put_be32(1, 0); // NFT_REG_VERDICT
-        out.put_nested(2, |out| out.put_nested(2, fill));
+        out.put_nested(2, |out| out.put_nested(2, |out| out.put_be32(1, code)));
     });
 }
 
@@ -482,8 +429,17 @@ fn put_verdict(out: &mut MessageBuilder, fill: impl FnOnce(&mut MessageBuilder))
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RuleAction {
     Drop,
+    /// This and the next two actions apply only to the addresses in `forwarded`.
+    Tag,
     AcceptForwarded,
-    JumpToForwarding,
+    DropForwarded,
+    /// Removes the tag if the field still has a shut, forwarded address.
+    UntagUnchanged,
+    /// Like `UntagUnchanged`, but also accepts the packet.
+    AcceptUnchanged,
+    /// This and the next action apply to a tagged packet with any address.
+    Untag,
+    DropTagged,
     RejectWithReset,
     /// An ICMP error, "administratively prohibited", goes to the sender.
     RejectWithIcmp,
@@ -494,14 +450,40 @@ enum RuleAction {
 }
 
 impl RuleAction {
-    fn encode(self, out: &mut MessageBuilder, v6: bool) {
+    fn requires_tag(self) -> bool {
+        matches!(
+            self,
+            Self::UntagUnchanged | Self::AcceptUnchanged | Self::Untag | Self::DropTagged
+        )
+    }
+
+    /// Names the set in which the address must be. It must also be shut.
+    fn required_set(self, v6: bool) -> Option<&'static str> {
         match self {
-            Self::Drop => put_counted_verdict(out, 0),
+            Self::Drop => Some(guarded_set_name(v6)),
+            Self::Tag
+            | Self::AcceptForwarded
+            | Self::DropForwarded
+            | Self::UntagUnchanged
+            | Self::AcceptUnchanged => Some(forwarded_set_name(v6)),
+            Self::Untag | Self::DropTagged => None,
+            Self::RejectWithReset
+            | Self::RejectWithIcmp
+            | Self::AcceptReset
+            | Self::AcceptUnreachable => Some(refused_set_name(v6)),
+        }
+    }
+
+    fn encode(self, out: &mut MessageBuilder, v6: bool, field: AddressField) {
+        match self {
+            Self::Drop | Self::DropForwarded | Self::DropTagged => put_counted_verdict(out, 0),
+            Self::Tag => put_priority_store(out, field.tag()),
             Self::AcceptForwarded => put_counted_verdict(out, 1),
-            Self::JumpToForwarding => put_verdict(out, |out| {
-                out.put_attr(1, &NFT_JUMP.to_be_bytes());
-                out.put_str(2, FORWARDING_CHAIN_NAME);
-            }),
+            Self::UntagUnchanged | Self::Untag => put_priority_store(out, 0),
+            Self::AcceptUnchanged => {
+                put_priority_store(out, 0);
+                put_counted_verdict(out, 1);
+            }
             Self::RejectWithReset => {
                 put_meta_load(out, 16); // l4proto
                 put_comparison(out, NFT_CMP_EQ, &[IPPROTO_TCP]);
@@ -538,55 +520,81 @@ struct ChainSpec {
     /// An `NF_INET_*` or `NF_ARP_*` hook number, depending on the table.
     hook: u32,
     priority: i32,
-    matched_field: AddressField,
-    /// One for each rule, in evaluation order.
-    actions: &'static [RuleAction],
+    /// In evaluation order.
+    rules: &'static [(AddressField, RuleAction)],
 }
 
 fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
+    use AddressField::{Destination, Source};
     use RuleAction::{
-        AcceptForwarded, AcceptReset, AcceptUnreachable, Drop, JumpToForwarding, RejectWithIcmp,
-        RejectWithReset,
+        AcceptForwarded, AcceptReset, AcceptUnchanged, AcceptUnreachable, Drop, DropForwarded,
+        DropTagged, RejectWithIcmp, RejectWithReset, Tag, Untag, UntagUnchanged,
     };
     match table {
         TableFamily::Inet => &[
+            // A packet between two shut addresses keeps only the second tag, and so is dropped.
             ChainSpec {
                 name: "prerouting",
-                hook: NF_INET_PRE_ROUTING,
-                priority: -300,
-                matched_field: AddressField::Destination,
-                actions: &[AcceptForwarded, RejectWithReset, RejectWithIcmp, Drop],
+                hook: 0,
+                priority: FIRST_CHAIN_PRIORITY,
+                rules: &[
+                    (Source, Tag),
+                    (Destination, Tag),
+                    (Destination, AcceptForwarded),
+                    (Destination, RejectWithReset),
+                    (Destination, RejectWithIcmp),
+                    (Destination, Drop),
+                ],
+            },
+            ChainSpec {
+                name: "prerouting_end",
+                hook: 0,
+                priority: LAST_CHAIN_PRIORITY,
+                rules: &[
+                    (Destination, UntagUnchanged),
+                    (Destination, DropTagged),
+                    (Source, AcceptUnchanged),
+                    (Source, Untag),
+                    (Source, DropForwarded),
+                ],
             },
             ChainSpec {
                 name: "input",
                 hook: 1,
-                priority: -300,
-                matched_field: AddressField::Destination,
-                actions: &[Drop],
+                priority: FIRST_CHAIN_PRIORITY,
+                rules: &[(Destination, Drop)],
+            },
+            ChainSpec {
+                name: "forward",
+                hook: 2,
+                priority: FIRST_CHAIN_PRIORITY,
+                rules: &[(Source, Tag), (Destination, Tag)],
             },
             ChainSpec {
                 name: "output",
                 hook: 3,
-                priority: -300,
-                matched_field: AddressField::Source,
-                actions: &[AcceptReset, AcceptUnreachable, Drop],
+                priority: FIRST_CHAIN_PRIORITY,
+                rules: &[(Source, AcceptReset), (Source, AcceptUnreachable), (Source, Drop)],
             },
             ChainSpec {
                 name: "postrouting",
                 hook: 4,
-                priority: 300,
-                matched_field: AddressField::Source,
-                actions: &[JumpToForwarding, AcceptReset, AcceptUnreachable, Drop],
+                priority: LAST_CHAIN_PRIORITY,
+                rules: &[
+                    (Destination, UntagUnchanged),
+                    (Destination, DropTagged),
+                    (Source, AcceptUnchanged),
+                    (Source, Untag),
+                    (Source, AcceptReset),
+                    (Source, AcceptUnreachable),
+                    (Source, Drop),
+                ],
             },
         ],
         // Incoming ARP passes, because a standby must receive the new holder's gratuitous ARP.
-        TableFamily::Arp => &[ChainSpec {
-            name: "output",
-            hook: 1,
-            priority: -300,
-            matched_field: AddressField::Source,
-            actions: &[Drop],
-        }],
+        TableFamily::Arp => {
+            &[ChainSpec { name: "output", hook: 1, priority: -300, rules: &[(Source, Drop)] }]
+        }
     }
 }
 
@@ -602,10 +610,9 @@ fn address_offset_and_len(table: TableFamily, v6: bool, field: AddressField) -> 
     }
 }
 
-/// Leaves out the rules of the chains `forwarding` and `translated`.
 pub(crate) fn expected_rule_count(table: TableFamily) -> usize {
     let families = if table == TableFamily::Inet { 2 } else { 1 };
-    chain_specs(table).iter().map(|chain| chain.actions.len() * families).sum()
+    chain_specs(table).iter().map(|chain| chain.rules.len() * families).sum()
 }
 
 /// Replaces the contents of `out` with the request. If `set` is given, the dump is restricted to
@@ -648,12 +655,6 @@ pub(crate) fn parse_ruleset_generation(body: &[u8]) -> Option<u32> {
 pub(crate) fn parse_set_name(body: &[u8]) -> Option<&str> {
     let name = find_attr(body.get(4..)?, 2)?;
     std::str::from_utf8(name.strip_suffix(&[0])?).ok()
-}
-
-pub(crate) fn is_forwarding_rule(body: &[u8]) -> bool {
-    let chain = body.get(4..).and_then(|attrs| find_attr(attrs, 2));
-    let chain = chain.and_then(|name| name.strip_suffix(&[0]));
-    FORWARDING_CHAIN_NAMES.iter().any(|name| chain == Some(name.as_bytes()))
 }
 
 /// Yields each address with the time until it expires.

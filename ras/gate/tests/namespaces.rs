@@ -366,7 +366,7 @@ fn new_gate_adopts_guarded_and_open_addresses() {
                 <= Duration::from_secs(30)
         );
         // A different layout replaces the table: all addresses stay guarded, but are shut.
-        lab.run_nft("delete set inet tierce layout3");
+        lab.run_nft("delete set inet tierce layout4");
         let mut third = Gate::install(RenewalMethod::Auto).unwrap();
         let state = third.list_guarded_addresses().unwrap();
         assert_eq!(state.len(), 2);
@@ -398,7 +398,7 @@ fn nft_lists_expected_rules() {
     for rule in [
         "ip daddr @guarded4 ip daddr != @open4 counter packets 0 bytes 0 drop",
         "ip6 saddr @guarded6 ip6 saddr != @open6 counter packets 0 bytes 0 drop",
-        "type filter hook prerouting priority raw; policy accept;",
+        "type filter hook prerouting priority -2147483647; policy accept;",
         "elements = { 10.99.0.100 timeout ",
         "elements = { fd99::100 timeout ",
         "arp saddr ip @guarded4",
@@ -407,6 +407,9 @@ fn nft_lists_expected_rules() {
     ] {
         assert!(text.contains(rule), "missing: {rule}");
     }
+    // A firewall whose saved ruleset has the gate's tables must still load.
+    lab.run_nft(&format!("flush ruleset; {text}"));
+    assert!(lab.run_in_holder(Gate::read_status).unwrap().unwrap().rules_intact);
 }
 
 #[test]

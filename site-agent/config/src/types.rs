@@ -435,7 +435,7 @@ pub struct AddressConfig {
     pub gate: GateMode,
     /// What happens to packets while the gate is closed. "drop" (default): they get no answer.
     /// "reject": they get a TCP reset or an ICMP error. "forward": like "drop", but this machine's
-    /// containers and guests reach the holder. Stateless NAT is then not gated.
+    /// containers and guests reach the holder.
     #[serde(default, with = "values::ShutPolicyDef")]
     pub when_shut: ShutPolicy,
 }

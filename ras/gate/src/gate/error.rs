@@ -21,11 +21,6 @@ pub enum GateError {
          (layer L1 is missing); load nf_tables or rely on the guard alone"
     )]
     Unsupported(Errno),
-    #[error(
-        "when-shut = \"forward\" needs connection tracking to gate NAT, and this kernel \
-         lacks it; load nft_ct or remove the setting"
-    )]
-    NoConntrack,
     /// Another program has removed or changed the table.
     #[error(
         "table inet tierce is gone or damaged: service addresses are NOT gated now; find what \

@@ -178,7 +178,6 @@ impl Gate {
                 result => repaired.extend(result?),
             }
         }
-        repaired.extend(self.repair_forwarding(&intents)?);
         for address in repaired {
             intents.mark_repaired(address);
         }
@@ -343,8 +342,8 @@ mod tests {
         gate.guard_address(shut).unwrap();
         gate.set_shut_policy(shut, ShutPolicy::Reject).unwrap();
         gate.shut(shut).unwrap();
-        assert!(!run_nft("list ruleset").contains("ct status"), "only `forward` needs tracking");
         gate.set_shut_policy(OPEN_ADDRESS, ShutPolicy::Forward).unwrap();
+        assert!(!run_nft("list ruleset").contains("ct status"), "no policy needs tracking");
         let ruleset = || {
             let text = run_nft("list ruleset");
             let lines = text.lines().filter_map(|line| line.split(" timeout ").next());
@@ -358,8 +357,8 @@ mod tests {
             "delete table arp tierce",
             "flush table inet tierce",
             "flush chain inet tierce output; delete chain inet tierce output",
-            "flush chain inet tierce forwarding",
-            "flush chain inet tierce translated; delete chain inet tierce translated",
+            "flush chain inet tierce forward",
+            "flush chain inet tierce prerouting_end; delete chain inet tierce prerouting_end",
             "flush set inet tierce guarded6",
             "flush set inet tierce refused6",
             "flush set inet tierce open4",

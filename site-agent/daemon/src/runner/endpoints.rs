@@ -13,13 +13,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tierce_api::control::RouteView;
-use tierce_api::finding::Finding;
 use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config};
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, AssignedAddress, Link, VipError, VipManager};
 use tierce_gate::{Deadline, Gate, GateError, IntentStore, ShutPolicy};
 use tierce_reconciler::Reconciler;
-use tierce_remedy::remedy;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
@@ -87,8 +85,6 @@ pub(crate) struct Endpoints {
     pub(super) route_announcers: RouteAnnouncers,
     /// The error of the last gate renewal. Status shows it for every gated ticket.
     gate_renewal_error: Option<String>,
-    /// The addresses whose last change of policy failed for lack of `nft_ct`.
-    unforwarded_addresses: BTreeSet<IpAddr>,
 }
 
 impl Endpoints {
@@ -103,7 +99,6 @@ impl Endpoints {
             connection_cleanup: ConnectionCleanupQueue::default(),
             route_announcers: RouteAnnouncers::new(config),
             gate_renewal_error: None,
-            unforwarded_addresses: BTreeSet::new(),
         }
     }
 
@@ -114,7 +109,6 @@ impl Endpoints {
         for address in &settings.addresses {
             if is_gated(settings, address) {
                 let result = self.add_to_gate(address);
-                self.record_gate_result(address.ip, result.as_ref().err());
                 if let Err(reason) = result
                     && address.gate == GateMode::Required
                 {
@@ -141,26 +135,6 @@ impl Endpoints {
             }
         }
         start_blocker
-    }
-
-    fn record_gate_result(&mut self, ip: IpAddr, error: Option<&EndpointError>) {
-        if matches!(error, Some(EndpointError::Gate(GateError::NoConntrack))) {
-            self.unforwarded_addresses.insert(ip);
-        } else {
-            self.unforwarded_addresses.remove(&ip);
-        }
-    }
-
-    pub(super) fn forwarding_finding(&self, settings: &TicketSettings) -> Option<Finding> {
-        let AddressConfig { ip, .. } = settings.addresses.iter().find(|address| {
-            is_gated(settings, address)
-                && address.when_shut == ShutPolicy::Forward
-                && self.unforwarded_addresses.contains(&address.ip)
-        })?;
-        Some(Finding::site_fault(
-            format!("when-shut = \"forward\" has no effect for {ip}: the kernel lacks nft_ct"),
-            remedy!("remove the setting, or: modprobe nft_ct && tierce-agent restart"),
-        ))
     }
 
     fn add_to_gate(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
@@ -553,23 +527,4 @@ pub(super) fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bo
 
 pub(super) fn prefix_length(address: &AddressConfig) -> u8 {
     address.prefix_len.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missing_conntrack_is_a_finding_while_forward_is_set() {
-        let config = Config::parse(crate::VALID_TEST_CONFIG, "agent.toml".as_ref()).unwrap();
-        let (mut endpoints, mut settings) = (Endpoints::new(&config), TicketSettings::empty("web"));
-        settings.addresses.push(toml::from_str("ip = '192.0.2.1'").unwrap());
-        let ip = settings.addresses[0].ip;
-        endpoints.record_gate_result(ip, Some(&GateError::NoConntrack.into()));
-        assert!(endpoints.forwarding_finding(&settings).is_none());
-        settings.addresses[0].when_shut = ShutPolicy::Forward;
-        assert!(endpoints.forwarding_finding(&settings).is_some());
-        endpoints.record_gate_result(ip, None);
-        assert!(endpoints.forwarding_finding(&settings).is_none());
-    }
 }

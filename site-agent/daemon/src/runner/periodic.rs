@@ -348,9 +348,6 @@ impl RunnerTask {
             self.site_monitor.findings(self.tickets.iter().map(|entry| &entry.settings));
         all_findings.extend(self.removed_resource_findings());
         all_findings.extend(self.tickets.iter().filter_map(ManagedTicket::endpoint_reload_finding));
-        all_findings.extend(
-            self.tickets.iter().filter_map(|t| self.endpoints.forwarding_finding(&t.settings)),
-        );
         self.add_uncontained_findings(&mut all_findings);
         all_findings.extend(self.dns_names.findings());
         all_findings.extend(self.reconciler.failed_repair_findings().cloned());

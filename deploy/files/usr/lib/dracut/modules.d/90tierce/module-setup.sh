@@ -9,7 +9,7 @@ check() {
 }
 
 installkernel() {
-	hostonly='' instmods nf_tables nft_ct nft_reject_inet nft_reject_ipv4 nft_reject_ipv6
+	hostonly='' instmods nf_tables nft_reject_inet nft_reject_ipv4 nft_reject_ipv6
 }
 
 install() {

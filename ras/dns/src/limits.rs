@@ -22,6 +22,10 @@ pub const MAX_CHECK_CONNECTIONS: usize = 4;
 /// For each name server. Together with those for checks, they fit BIND's listen queue of 10.
 pub const MAX_UPDATE_CONNECTIONS: usize = 6;
 
+/// For each name server. After lost responses, this many zones can retry without delaying each
+/// other.
+pub const MAX_RETRY_CONNECTIONS: usize = 4;
+
 /// An update is retried if it loses a race or its response is lost. A lost race means that another
 /// writer has succeeded, so even if four sites write at once, each loses at most three times. The
 /// remaining attempts allow for lost responses.

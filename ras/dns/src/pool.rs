@@ -12,6 +12,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use hickory_proto::rr::Name;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,7 +21,9 @@ use tokio::sync::{OnceCell, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits::{MAX_CHECK_CONNECTIONS, MAX_UPDATE_CONNECTIONS, TCP_EXCHANGE_TIMEOUT};
+use crate::limits::{
+    MAX_CHECK_CONNECTIONS, MAX_RETRY_CONNECTIONS, MAX_UPDATE_CONNECTIONS, TCP_EXCHANGE_TIMEOUT,
+};
 
 /// Updates have their own connections, because a server may answer each connection in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,8 +31,8 @@ pub(crate) enum TrafficClass {
     /// Changes nothing at the server, and so may be repeated.
     Check,
     Update,
-    /// Follows a lost response, and never shares, because sharing may have caused the loss. A
-    /// server may limit a connection's requests, or stall at another name's zone.
+    /// Follows a lost response. Each zone has one connection, because the server may have stalled
+    /// at another zone.
     Retry,
 }
 
@@ -40,6 +43,9 @@ static POOL: Mutex<Vec<(PoolKey, Weak<Pipeline>)>> = Mutex::new(Vec::new());
 
 #[derive(Debug)]
 pub(crate) struct Pipeline {
+    class: TrafficClass,
+    /// The zone of the first user.
+    zone: Name,
     connect_deadline: Instant,
     socket: OnceCell<Result<Socket, String>>,
     state: Arc<Mutex<PipelineState>>,
@@ -78,9 +84,10 @@ impl Pipeline {
     pub(crate) async fn acquire(
         server: SocketAddr,
         class: TrafficClass,
+        zone: &Name,
         deadline: Instant,
     ) -> Result<Arc<Self>, String> {
-        let pipeline = Self::select(server, class);
+        let pipeline = Self::select(server, class, zone);
         if matches!(pipeline.socket.get(), Some(Ok(_))) {
             return Ok(pipeline);
         }
@@ -94,24 +101,26 @@ impl Pipeline {
         Err(reason)
     }
 
-    fn select(server: SocketAddr, class: TrafficClass) -> Arc<Self> {
+    fn select(server: SocketAddr, class: TrafficClass, zone: &Name) -> Arc<Self> {
         let limit = match class {
             TrafficClass::Check => MAX_CHECK_CONNECTIONS,
             TrafficClass::Update => MAX_UPDATE_CONNECTIONS,
-            TrafficClass::Retry => usize::MAX,
+            TrafficClass::Retry => MAX_RETRY_CONNECTIONS,
         };
         let key = (runtime::Handle::current().id(), server, class);
         let mut pool = lock(&POOL);
         pool.retain(|(_, entry)| entry.upgrade().is_some_and(|open| open.is_reusable()));
         let entries = pool.iter().filter(|(other, _)| *other == key);
         let open: Vec<Arc<Self>> = entries.filter_map(|(_, entry)| entry.upgrade()).collect();
-        if open.len() >= limit
-            && let Some(least_used) = open.into_iter().min_by_key(Arc::strong_count)
-        {
-            lock(&least_used.state).was_shared = true;
-            return least_used;
+        let same_zone = open.iter().find(|other| other.is_for_retries() && other.zone == *zone);
+        let least_used = open.iter().min_by_key(|other| Arc::strong_count(other));
+        if let Some(shared) = same_zone.or(least_used.filter(|_| open.len() >= limit)) {
+            lock(&shared.state).was_shared = true;
+            return Arc::clone(shared);
         }
         let pipeline = Arc::new(Self {
+            class,
+            zone: zone.clone(),
             connect_deadline: Instant::now() + TCP_EXCHANGE_TIMEOUT,
             socket: OnceCell::new(),
             state: Arc::default(),
@@ -134,8 +143,15 @@ impl Pipeline {
         !state.has_failed && !state.is_closed
     }
 
-    pub(crate) fn was_shared(&self) -> bool {
-        lock(&self.state).was_shared
+    pub(crate) fn is_for_retries(&self) -> bool {
+        self.class == TrafficClass::Retry
+    }
+
+    /// A server may limit a connection's requests, or stall at another user's. A retry needs an
+    /// answer to somebody as evidence, so that a server that answers nobody ends the retries.
+    pub(crate) fn may_have_failed_from_sharing(&self) -> bool {
+        let state = lock(&self.state);
+        state.was_shared && (!self.is_for_retries() || state.last_response_at.is_some())
     }
 
     /// Returns a free message id, `preferred` if possible, and the receiver of its response.
@@ -146,7 +162,9 @@ impl Pipeline {
             return None;
         }
         let mut ids = (preferred..=u16::MAX).chain(0..preferred);
-        let id = ids.find(|id| !state.pending.contains_key(id))?;
+        let id = ids.find(|id| !state.pending.contains_key(id));
+        state.has_failed |= id.is_none();
+        let id = id?;
         let (sender, receiver) = oneshot::channel();
         state.pending.insert(id, sender);
         Some((id, receiver))
@@ -161,7 +179,8 @@ impl Pipeline {
         deadline: Instant,
     ) -> Option<Vec<u8>> {
         let mut exchange = std::pin::pin!(async {
-            self.send(framed).await?;
+            // After a failure, the reader first delivers what the server has answered.
+            let _ = self.send(framed).await;
             receiver.await.ok()
         });
         let mut silent_since = Instant::now();
@@ -251,12 +270,18 @@ mod tests {
         });
         let mut connections = Vec::new();
         for _ in 0..3 * MAX_CHECK_CONNECTIONS {
-            let opened = DnsConnection::connect(server, None, TrafficClass::Check, deadline).await;
+            let opened =
+                DnsConnection::connect(server, None, TrafficClass::Check, Name::root(), deadline)
+                    .await;
             connections.push(opened.unwrap());
         }
+        let mut queries = JoinSet::new();
         for mut connection in connections {
-            connection.exchange(Message::query(), deadline).await.unwrap();
+            queries.spawn(
+                async move { connection.exchange(Message::query(), deadline).await.unwrap() },
+            );
         }
+        queries.join_all().await;
     }
 
     /// The server accepts only the permitted connections and never answers a check. It answers a
@@ -271,7 +296,8 @@ mod tests {
             let mut tasks = JoinSet::new();
             for _ in 0..NAMES {
                 tasks.spawn(async move {
-                    let opened = DnsConnection::connect(server, None, class, deadline).await;
+                    let opened =
+                        DnsConnection::connect(server, None, class, Name::root(), deadline).await;
                     let request = Message::new(u16::MAX, MessageType::Query, OpCode::Query);
                     opened.unwrap().exchange(request, deadline).await.is_ok()
                 });

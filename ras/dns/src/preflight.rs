@@ -147,9 +147,8 @@ async fn check_name_server(
     let error = |check_name| {
         move |error: DnsError| CheckResult::from_error(check_name, Severity::Error, &error)
     };
-    let opened =
-        DnsConnection::connect(server, primary.tsig_key.clone(), TrafficClass::Check, deadline)
-            .await;
+    let (key, zone) = (primary.tsig_key.clone(), names.zone.clone());
+    let opened = DnsConnection::connect(server, key, TrafficClass::Check, zone, deadline).await;
     let mut stream = opened.map_err(error("reach"))?;
     let response = match send_query(&mut stream, &names.zone, RecordType::SOA, deadline).await {
         Ok(response) => response,

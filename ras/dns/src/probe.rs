@@ -163,7 +163,9 @@ async fn exchange_tcp(
     request: &Message,
     deadline: Instant,
 ) -> Result<Message, DnsError> {
-    let mut stream = DnsConnection::connect(server, None, TrafficClass::Check, deadline).await?;
+    let unknown_zone = Name::root();
+    let mut stream =
+        DnsConnection::connect(server, None, TrafficClass::Check, unknown_zone, deadline).await?;
     let response = match stream.exchange(request.clone(), deadline).await {
         Ok(mut response) => {
             // The connection has checked the id, but may have used another one.

@@ -22,7 +22,9 @@ pub(crate) struct Rfc2136Updater {
     server: NameServer,
     /// Keeps the connection open between calls.
     connection: Option<DnsConnection>,
-    update_class: TrafficClass,
+    /// The fence record of an update whose response was lost. Updates count as retries until a
+    /// read finds that record, or another update gets its answer.
+    unconfirmed_fence: Option<FenceRecord>,
     /// The next update message, still without its new fence record. Its prerequisite is the fence
     /// record from the last read.
     update_template: Option<Message>,
@@ -30,7 +32,7 @@ pub(crate) struct Rfc2136Updater {
 
 impl Rfc2136Updater {
     pub(crate) fn new(server: NameServer) -> Self {
-        Self { server, connection: None, update_class: TrafficClass::Update, update_template: None }
+        Self { server, connection: None, unconfirmed_fence: None, update_template: None }
     }
 
     pub(crate) async fn read_fence_and_build_update(
@@ -40,11 +42,12 @@ impl Rfc2136Updater {
         deadline: Instant,
     ) -> Result<Option<FenceRecord>, ExchangeError> {
         let mut stream = self
-            .take_or_open_connection(self.update_class, deadline)
+            .take_or_open_connection(self.update_class(), names, deadline)
             .await
             .map_err(ExchangeError::Failed)?;
         let observed = read_fence(&mut stream, names, deadline).await?;
-        self.connection = Some(stream);
+        self.unconfirmed_fence.take_if(|fence| observed.parsed.as_ref() == Some(fence));
+        self.keep_connection(stream);
         self.update_template = Some(build_update_template(settings, names, &observed));
         Ok(observed.parsed)
     }
@@ -56,11 +59,12 @@ impl Rfc2136Updater {
         deadline: Instant,
     ) -> Result<ObservedFence, ExchangeError> {
         let mut stream = self
-            .take_or_open_connection(self.update_class, deadline)
+            .take_or_open_connection(self.update_class(), names, deadline)
             .await
             .map_err(ExchangeError::Failed)?;
         let observed = read_fence(&mut stream, names, deadline).await?;
-        self.connection = Some(stream);
+        self.unconfirmed_fence.take_if(|fence| observed.parsed.as_ref() == Some(fence));
+        self.keep_connection(stream);
         self.update_template = Some(build_fence_template(names, &observed, observed.ttl()));
         Ok(observed)
     }
@@ -77,7 +81,7 @@ impl Rfc2136Updater {
         let Some(mut message) = self.update_template.take() else {
             return Ok(CompareAndSwapOutcome::RaceLost);
         };
-        let mut stream = self.take_or_open_connection(self.update_class, deadline).await?;
+        let mut stream = self.take_or_open_connection(self.update_class(), names, deadline).await?;
         message.add_authority(fence_txt_record(names, settings.ttl, fence));
         let outcome =
             match stream.exchange(message, deadline).await.map_err(classify_update_failure) {
@@ -92,7 +96,7 @@ impl Rfc2136Updater {
                     code => return Err(diagnose_refusal(&mut stream, names, code, deadline).await),
                 },
                 Err(UpdateFailure::OutcomeUnknown) => {
-                    self.update_class = TrafficClass::Retry;
+                    self.unconfirmed_fence = Some(fence.clone());
                     return Ok(CompareAndSwapOutcome::ResponseLost);
                 }
                 Err(UpdateFailure::Refused(code)) => {
@@ -100,7 +104,8 @@ impl Rfc2136Updater {
                 }
                 Err(UpdateFailure::Diagnosed(error)) => return Err(error),
             };
-        self.connection = Some(stream);
+        self.unconfirmed_fence = None;
+        self.keep_connection(stream);
         Ok(outcome)
     }
 
@@ -110,11 +115,11 @@ impl Rfc2136Updater {
         deadline: Instant,
     ) -> Result<ServedRecords, ExchangeError> {
         let mut stream = self
-            .take_or_open_connection(TrafficClass::Check, deadline)
+            .take_or_open_connection(TrafficClass::Check, names, deadline)
             .await
             .map_err(ExchangeError::Failed)?;
         let served = read_records(&mut stream, names, deadline).await?;
-        self.connection = Some(stream);
+        self.keep_connection(stream);
         Ok(served)
     }
 
@@ -123,14 +128,26 @@ impl Rfc2136Updater {
         names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<(), DnsError> {
-        let mut stream = self.take_or_open_connection(TrafficClass::Check, deadline).await?;
+        let mut stream = self.take_or_open_connection(TrafficClass::Check, names, deadline).await?;
         send_test_update(&mut stream, names, build_test_update(names), deadline).await?;
         require_no_cname(&mut stream, names, deadline).await
+    }
+
+    fn update_class(&self) -> TrafficClass {
+        if self.unconfirmed_fence.is_some() { TrafficClass::Retry } else { TrafficClass::Update }
+    }
+
+    /// Leaves a connection for retries as soon as possible, so that another zone can have it.
+    fn keep_connection(&mut self, stream: DnsConnection) {
+        if !stream.is_for_retries() || self.unconfirmed_fence.is_some() {
+            self.connection = Some(stream);
+        }
     }
 
     async fn take_or_open_connection(
         &mut self,
         class: TrafficClass,
+        names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<DnsConnection, DnsError> {
         match self.connection.take().filter(|stream| stream.is_reusable_for(class)) {
@@ -140,6 +157,7 @@ impl Rfc2136Updater {
                     self.server.address,
                     self.server.tsig_key.clone(),
                     class,
+                    names.zone.clone(),
                     deadline,
                 )
                 .await
@@ -194,4 +212,108 @@ pub(crate) async fn require_no_cname(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
+
+    use hickory_proto::op::OpCode;
+    use hickory_proto::rr::Name;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::task::JoinSet;
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+    use crate::limits::MAX_UPDATE_CONNECTIONS;
+    use crate::{DnsTerm, PreparedUpdate, SiteName};
+
+    const NAMES_PER_ZONE: usize = 2 * MAX_UPDATE_CONNECTIONS;
+
+    /// Answers in order, and has no records. It closes the connection at an update if
+    /// `loses_updates` is set, and otherwise stalls at one for `slow.test`.
+    async fn serve(mut tcp: TcpStream, loses_updates: Arc<AtomicBool>) -> std::io::Result<()> {
+        loop {
+            let mut frame = vec![0; tcp.read_u16().await?.into()];
+            tcp.read_exact(&mut frame).await?;
+            let request = Message::from_vec(&frame).unwrap();
+            if request.op_code == OpCode::Update {
+                if loses_updates.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+                if request.queries[0].name().to_string() == "slow.test." {
+                    return tcp.read_to_end(&mut frame).await.map(drop);
+                }
+            }
+            let mut response = Message::response(request.id, request.op_code);
+            response.metadata.authoritative = true;
+            let response = response.to_vec().unwrap();
+            let length = u16::try_from(response.len()).unwrap().to_be_bytes();
+            tcp.write_all(&[&length[..], &response].concat()).await?;
+        }
+    }
+
+    /// Each name loses the response to its first update.
+    async fn names_in_doubt(server: SocketAddr, zone: &str) -> Vec<PreparedUpdate> {
+        let mut names = Vec::new();
+        for number in 0..NAMES_PER_ZONE {
+            let mut update = PreparedUpdate::new(Settings {
+                primary: crate::Primary::Server(NameServer { address: server, tsig_key: None }),
+                zone: Name::from_ascii(zone).unwrap(),
+                name: Name::from_ascii(format!("n{number}.{zone}")).unwrap(),
+                addrs: vec![[192, 0, 2, 1].into()],
+                ttl: 1,
+                site: SiteName::new("paris").unwrap(),
+                verify_servers: Vec::new(),
+            })
+            .unwrap();
+            update.write(DnsTerm(1), far_deadline()).await.unwrap_err();
+            names.push(update);
+        }
+        names
+    }
+
+    fn far_deadline() -> Instant {
+        Instant::now() + Duration::from_secs(20)
+    }
+
+    #[tokio::test]
+    async fn retries_avoid_a_slow_zone_on_few_connections_and_then_end() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = listener.local_addr().unwrap();
+        let loses_updates = Arc::new(AtomicBool::new(true));
+        let flag = Arc::downgrade(&loses_updates);
+        let open_connections = || Arc::strong_count(&loses_updates) - 1;
+        tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                tokio::spawn(serve(tcp, flag.upgrade().unwrap()));
+            }
+        });
+        let mut slow = names_in_doubt(server, "slow.test.").await;
+        let mut healthy = names_in_doubt(server, "healthy.test.").await;
+        loses_updates.store(false, Ordering::Relaxed);
+
+        for update in slow.iter_mut().chain(&mut healthy) {
+            update.connect_and_read_fence(far_deadline()).await.unwrap();
+        }
+        assert!(open_connections() <= MAX_UPDATE_CONNECTIONS, "{}", open_connections());
+        let mut stalled = JoinSet::new();
+        for mut update in slow {
+            stalled.spawn(async move { update.write(DnsTerm(1), far_deadline()).await });
+        }
+        for update in &mut healthy {
+            assert_eq!(update.write(DnsTerm(1), far_deadline()).await.unwrap().attempts, 1);
+        }
+        stalled.shutdown().await;
+        let all_closed = async {
+            while open_connections() > 0 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(Duration::from_secs(20), all_closed).await.unwrap();
+    }
 }

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::Name;
 use hickory_proto::rr::rdata::TSIG;
 use hickory_proto::rr::rdata::tsig::TsigError;
 use tierce_sys::clock::unix_time;
@@ -35,6 +36,7 @@ pub(crate) enum ExchangeError {
 pub(crate) struct DnsConnection {
     server: SocketAddr,
     class: TrafficClass,
+    zone: Name,
     pipeline: Arc<Pipeline>,
     tsig_key: Option<TsigKey>,
     /// Positive if the server's clock is ahead of ours. Taken from its last TSIG record.
@@ -57,11 +59,13 @@ impl DnsConnection {
         server: SocketAddr,
         key: Option<TsigKey>,
         class: TrafficClass,
+        zone: Name,
         deadline: Instant,
     ) -> Result<Self, DnsError> {
         let unreachable = |reason: String| DnsError::Unreachable { server: server.into(), reason };
-        let pipeline = Pipeline::acquire(server, class, deadline).await.map_err(unreachable)?;
-        Ok(Self { server, class, pipeline, tsig_key: key, clock_skew_secs: None })
+        let pipeline =
+            Pipeline::acquire(server, class, &zone, deadline).await.map_err(unreachable)?;
+        Ok(Self { server, class, zone, pipeline, tsig_key: key, clock_skew_secs: None })
     }
 
     pub(crate) fn server_addr(&self) -> SocketAddr {
@@ -76,22 +80,29 @@ impl DnsConnection {
         self.class == class && self.pipeline.is_reusable()
     }
 
+    pub(crate) fn is_for_retries(&self) -> bool {
+        self.pipeline.is_for_retries()
+    }
+
     /// Signs and sends `request`, then reads and authenticates the response. If a shared
-    /// connection loses a request that changes nothing, repeats it over an unshared one.
+    /// connection loses a request that changes nothing, repeats it over the zone's own.
     pub(crate) async fn exchange(
         &mut self,
         request: Message,
         deadline: Instant,
     ) -> Result<Message, ExchangeError> {
         let is_repeatable = self.class == TrafficClass::Check || request.op_code == OpCode::Query;
-        match self.exchange_once(request.clone(), deadline).await {
-            Err(ExchangeError::ResponseLost)
-                if is_repeatable && self.pipeline.was_shared() && Instant::now() < deadline => {}
-            result => return result,
+        loop {
+            match self.exchange_once(request.clone(), deadline).await {
+                Err(ExchangeError::ResponseLost)
+                    if is_repeatable
+                        && self.pipeline.may_have_failed_from_sharing()
+                        && Instant::now() < deadline => {}
+                result => return result,
+            }
+            let retry = Pipeline::acquire(self.server, TrafficClass::Retry, &self.zone, deadline);
+            self.pipeline = retry.await.map_err(|_| ExchangeError::ResponseLost)?;
         }
-        let unshared = Pipeline::acquire(self.server, TrafficClass::Retry, deadline).await;
-        self.pipeline = unshared.map_err(|_| ExchangeError::ResponseLost)?;
-        self.exchange_once(request, deadline).await
     }
 
     async fn exchange_once(

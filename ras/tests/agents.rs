@@ -189,10 +189,26 @@ fn bgp_reload_adds_router_and_prefix_and_keeps_session() {
     }
     assert_eq!(connection(), first_connection);
 
+    // Another resource would compete for a session that the reload has added.
+    let rival = [
+        ("instance", "rival"),
+        ("timeout", "400"),
+        ("prefix", "192.0.2.20/32"),
+        ("peer", "127.0.0.1:1791"),
+        ("source", "127.0.0.3"),
+    ];
+    for action in ["start", "validate-all"] {
+        bgp(action, &[&rival[..], &[("level", "10")]].concat())
+            .assert_exit_reason(OCF_ERR_GENERIC, &["resource bgp has", "127.0.0.1:1791", "source"]);
+    }
+    bgp("monitor", &rival).assert_exit_code(OCF_NOT_RUNNING);
+
     let mistake = [("prefix", "192.0.2.300/32")];
     bgp("reload-agent", &mistake).assert_exit_code(OCF_ERR_CONFIGURED);
     bgp("stop", &mistake).assert_exit_code(OCF_SUCCESS);
     wait_for("the withdrawal", WAIT_TIMEOUT, || !routes("site").contains("BGP.med"));
+    let output = bgp("start", &rival).stdout_or_stderr;
+    assert!(!output.contains("resource bgp has"), "{output}");
 }
 
 /// Sends SIGKILL to the `bgp` keeper, and waits until it has exited.

@@ -13,6 +13,7 @@ use tierce_routing::{
 use tierce_routing_daemons::RoutingProtocol;
 
 use super::ResourceAgent;
+use super::bgp_claims::SessionClaims;
 use super::route::{
     self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
     VRF_PARAMETER,
@@ -92,7 +93,8 @@ would prevent that, so sessions with routers that offer it are refused.",
         ParameterSpec::new(
             "source",
             "Source address",
-            "Needed if a router expects a specific one. Give one for all routers, or one for each.",
+            "Needed if a router expects a specific one. Give one for all routers, or one for each. \
+             Two resources on one node need different addresses for the same router.",
         )
         .reloadable(),
         ParameterSpec::new(
@@ -230,6 +232,9 @@ impl ResourceAgent for BgpAgent {
         {
             return Ok(Health::Running); // a repeated start must not demote the instance
         }
+        if let Some(claims) = SessionClaims::new(call, &self.route_resource) {
+            claims.claim_and_spawn_keeper().await?;
+        }
         self.route_resource.start(call, command).await?;
         if call.is_promotable {
             cluster::update_promotion_score(call, true).await;
@@ -263,6 +268,9 @@ impl ResourceAgent for BgpAgent {
         if let Backend::Daemon(config) = &self.route_resource.backend {
             return self.route_resource.check_daemon_can_announce(call, &config.daemon).await;
         }
+        if let Some(claims) = SessionClaims::new(call, &self.route_resource) {
+            claims.require_all_free()?;
+        }
         let backend = backend_with_auth_key(&self.route_resource.backend, call)?;
         let status = preflight(&backend, self.route_resource.prefixes[0], call.deadline).await?;
         let Some(problem) =
@@ -277,7 +285,13 @@ impl ResourceAgent for BgpAgent {
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
-        KeeperClient::for_current_resource(call).reload(self.route_resource.keeper_settings).await
+        KeeperClient::for_current_resource(call)
+            .reload(self.route_resource.keeper_settings)
+            .await?;
+        if let Some(claims) = SessionClaims::new(call, &self.route_resource) {
+            claims.claim_free_sessions();
+        }
+        Ok(())
     }
 
     async fn promote(&self, call: &AgentCall) -> Result<()> {

@@ -5,6 +5,7 @@
 //! metadata lists only the actions that it supports; any other action fails as unimplemented.
 
 pub(crate) mod bgp;
+mod bgp_claims;
 pub(crate) mod ctdb;
 pub(crate) mod dns;
 pub(crate) mod drain;

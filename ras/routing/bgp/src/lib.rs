@@ -57,4 +57,5 @@ pub use session::{DownReason, GracefulRestartPolicy, NegotiatedParams};
 pub use speaker::{Speaker, SpeakerState};
 pub use speaker_group::{PrefixCoverage, SpeakerGroup};
 pub use tcp_security::{TcpAoAlgorithm, TcpAuth, TcpAuthKey};
+pub use tierce_bfd::driver::select_source;
 pub use tierce_bfd::{BfdConfig, HopMode};

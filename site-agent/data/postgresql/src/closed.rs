@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_driver_api::tools::{blocking, run, wait_until};
-use tierce_driver_api::{Peer, Result, ensure};
+use tierce_driver_api::{Peer, Result, bail, ensure};
 use tierce_sys::process::ProgramRunner;
 use tierce_ticket::data::{
     CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
@@ -202,6 +202,10 @@ impl Postgresql {
 
     pub(crate) async fn synchronize_closed(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
         if !standbys.is_empty() {
+            // No session can confirm the reload, and the server ignores one with a faulty file.
+            if let Some(error) = self.find_configuration_error().await {
+                bail!("PostgreSQL cannot apply {SYNCHRONOUS_STANDBYS}: {error}");
+            }
             let _ = crate::fallback::write(&self.server, true).await; // `reconcile` repeats it
         }
         self.server.write_synchronous_names(&format_names(standbys)).await?;
@@ -232,5 +236,38 @@ impl Postgresql {
     async fn pg_ctl(&self, action: &str) -> Result<()> {
         let mut command = self.server.command("pg_ctl");
         run(command.args([action, "--no-wait", "-D"]).arg(&self.server.directory)).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use tierce_driver_api::{Driver as _, HelperClient, StoreSpec};
+
+    use super::*;
+    use crate::conf_file::AUTO_CONF;
+
+    #[tokio::test]
+    async fn standby_is_not_recorded_if_a_reload_would_fail() {
+        if !tierce_tests::skip::has_programs(&["pg_ctlcluster"]) {
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("postgresql.conf"), "wrok_mem = 1MB\n").unwrap();
+        let params = [("directory", directory.path().to_str().unwrap()), ("user", "root")];
+        let spec = StoreSpec {
+            driver: "postgresql".to_owned(),
+            params: params.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            local_copy: "paris".parse().unwrap(),
+            addresses: std::collections::BTreeMap::new(),
+            stuck_timeout: Duration::MAX,
+            is_trial: false,
+        };
+        let driver = Postgresql::new(spec, HelperClient::new(UnixStream::pair().unwrap().0));
+        let standbys = ["rome~0badcafe".parse().unwrap()].into();
+        let error = driver.unwrap().synchronize_closed(&standbys).await.unwrap_err();
+        assert!(error.to_string().contains("postgresql.conf"), "{error}");
+        assert!(!directory.path().join(AUTO_CONF).exists());
     }
 }

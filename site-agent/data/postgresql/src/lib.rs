@@ -11,6 +11,7 @@ pub mod control;
 pub mod fallback;
 mod fork_segment;
 pub mod lsn;
+mod maintenance_db;
 pub mod observe;
 mod params;
 pub mod prepare;

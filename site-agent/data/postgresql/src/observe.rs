@@ -14,6 +14,7 @@ use tierce_ticket::ids::CopyName;
 
 use crate::admission::AdmissionProbe;
 use crate::control::PostmasterStatus;
+use crate::maintenance_db::MaintenanceDb;
 use crate::rejoin;
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{ConnectionRefused, Session, SessionKind};
@@ -51,6 +52,7 @@ pub struct ServerStatus {
     /// Primary only: the database and quoted name of each one with `synchronous_commit = off`.
     pub(crate) async_subscriptions: Vec<(String, String)>,
     pub(crate) senders: Vec<WalSender>,
+    pub(crate) maintenance_db: MaintenanceDb,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -279,6 +281,8 @@ impl StatusReader {
 
     async fn query(&self, server: &LocalServer) -> Result<(ServerStatus, u32)> {
         let status = ServerStatus::query(&self.session(server).await?).await?;
+        // A failure only blocks the other statement, which then reports our session.
+        let _ = status.maintenance_db.switch_if_needed(server, &self.session).await;
         if let Some(timeline) = status.primary_timeline {
             self.wal_sender.take();
             return Ok((status, timeline));

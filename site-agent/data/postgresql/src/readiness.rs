@@ -133,7 +133,11 @@ impl Postgresql {
         let latent = find_latent_problems(&self.operator_configuration()?).pop();
         let scan_failure = self.unlogged_table_scan.failure_warning.borrow().clone();
         self.set_warning(WarningKind::Promotion, obstacle);
-        self.set_warning(WarningKind::Other, remote.or(layout).or(latent).or(scan_failure));
+        // Only the primary can repair that, and a standby would repeat its warning.
+        let rewind =
+            if status.is_standby { None } else { self.find_rewind_problem(session).await? };
+        let other = remote.or(layout).or(latent).or(rewind).or(scan_failure);
+        self.set_warning(WarningKind::Other, other);
         Ok(())
     }
 

@@ -125,7 +125,7 @@ impl LocalServer {
     }
 
     pub(crate) async fn connect_as(&self, kind: SessionKind) -> Result<Session> {
-        Session::connect(self, kind).await
+        crate::maintenance_db::connect(self, kind).await
     }
 
     /// The timeline that the running server writes or replays.

@@ -1,6 +1,8 @@
 //! A superuser's connection to the local server.
 
 use std::cell::Cell;
+use std::error::Error as StdError;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::rc::Rc;
 use std::str::FromStr;
@@ -12,6 +14,7 @@ use tierce_driver_api::{Context as _, Error, Result, anyhow, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy_bidirectional, duplex};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::control::LockFile;
@@ -65,6 +68,11 @@ pub struct ConnectionRefused(pub(crate) String);
 #[error("{0} cannot log in to the local server")]
 pub(crate) struct LoginRejected(String);
 
+/// The database does not exist, or accepts no connections.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct DatabaseUnavailable(String);
+
 /// Each kind counts against a limit of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
@@ -82,10 +90,6 @@ pub struct Session {
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if its statement or the connection does")]
 impl Session {
-    pub(crate) async fn connect(server: &LocalServer, kind: SessionKind) -> Result<Self> {
-        Self::connect_to_database(server, kind, "postgres").await
-    }
-
     pub(crate) async fn connect_to_database(
         server: &LocalServer,
         kind: SessionKind,
@@ -104,16 +108,7 @@ impl Session {
         config.ssl_mode(tokio_postgres::config::SslMode::Disable);
         let login = timeout(LOGIN_TIMEOUT, config.connect_raw(stream, NoTls)).await;
         let login = login.map_err(|_| ConnectionRefused("it does not answer".to_owned()))?;
-        let (client, connection) = login.map_err(|error| {
-            // 53 is "insufficient resources", and 57 is "operator intervention". 25 has
-            // `transaction_timeout`, which can end a slow login before the options apply.
-            let class = error.code().and_then(|code| code.code().get(..2));
-            if error.is_closed() || matches!(class, Some("25" | "53" | "57")) {
-                ConnectionRefused(describe(error).to_string()).into()
-            } else {
-                describe(error).context(LoginRejected(user.clone()))
-            }
-        })?;
+        let (client, connection) = login.map_err(|error| classify_login_error(error, user))?;
         tokio::spawn(connection);
         Ok(Self { client: Rc::new(client), has_prepared_status: Rc::default() })
     }
@@ -224,7 +219,7 @@ impl Session {
     }
 }
 
-pub(crate) async fn connect_socket(lock: &LockFile) -> std::io::Result<UnixStream> {
+pub(crate) async fn connect_socket(lock: &LockFile) -> io::Result<UnixStream> {
     let mut path = format!("{}/.s.PGSQL.{}", lock.socket_dir, lock.port).into_bytes();
     if path[0] == b'@' {
         path[0] = 0;
@@ -235,6 +230,23 @@ pub(crate) async fn connect_socket(lock: &LockFile) -> std::io::Result<UnixStrea
 pub(crate) fn parse_column<T: FromStr>(row: &[impl AsRef<str>], index: usize) -> Result<T> {
     let text = row.get(index).context("PostgreSQL has sent too few columns")?.as_ref();
     text.parse().map_err(|_| anyhow!("PostgreSQL has sent the unexpected value {text:?}"))
+}
+
+fn classify_login_error(error: tokio_postgres::Error, user: &str) -> Error {
+    // A postmaster that cannot fork answers in an older protocol, which looks like a cut stream.
+    let is_cut = error.is_closed() || error.source().is_some_and(<dyn StdError>::is::<io::Error>);
+    let code = error.code().map_or("", SqlState::code);
+    // 53 is "insufficient resources", and 57 is "operator intervention". 25 has
+    // `transaction_timeout`, which can end a slow login before the options apply.
+    if is_cut || matches!(code.get(..2), Some("25" | "53" | "57")) {
+        return ConnectionRefused(describe(error).to_string()).into();
+    }
+    let cause = if matches!(code, "3D000" | "55000") {
+        DatabaseUnavailable(describe(error).to_string()).into()
+    } else {
+        describe(error)
+    };
+    cause.context(LoginRejected(user.to_owned()))
 }
 
 fn describe(error: tokio_postgres::Error) -> Error {
@@ -256,4 +268,39 @@ async fn relay(mut client: DuplexStream, mut server: UnixStream, kind: SessionKi
     }
     copy_bidirectional(&mut client, &mut server).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn login_error(response: &[u8]) -> Error {
+        let (client, mut server) = duplex(1 << 10);
+        server.write_all(response).await.unwrap();
+        server.shutdown().await.unwrap();
+        let mut config = Config::new();
+        config.user("postgres").ssl_mode(tokio_postgres::config::SslMode::Disable);
+        classify_login_error(config.connect_raw(client, NoTls).await.err().unwrap(), "postgres")
+    }
+
+    #[tokio::test]
+    async fn failed_fork_is_no_rejection() {
+        let error = login_error(b"Ecould not fork new process for connection: no memory\n\0").await;
+        assert!(error.is::<ConnectionRefused>(), "{error:#}");
+    }
+
+    #[tokio::test]
+    async fn missing_database_differs_from_other_rejections() {
+        for (code, is_unavailable) in [("3D000", true), ("55000", true), ("28000", false)] {
+            let error =
+                login_error(format!("E\0\0\0\x17SFATAL\0C{code}\0Mno\0\0").as_bytes()).await;
+            assert!(error.is::<LoginRejected>(), "{error:#}");
+            assert_eq!(error.is::<DatabaseUnavailable>(), is_unavailable);
+        }
+    }
+
+    #[tokio::test]
+    async fn request_for_a_password_is_a_rejection() {
+        assert!(login_error(b"R\0\0\0\x08\0\0\0\x03").await.is::<LoginRejected>());
+    }
 }

@@ -41,10 +41,26 @@ select is_standby, conninfo, synchronous_names,
                     and (replay_lsn - '0/0') % (pg_control_init()).bytes_per_wal_segment = 0
                     and replay_lsn - sent_lsn < (pg_control_init()).bytes_per_wal_segment
                 then sent_lsn else replay_lsn end - '0/0')
-        from pg_stat_get_wal_senders() sender, pg_stat_get_activity(sender.pid)) senders
+        from pg_stat_get_wal_senders() sender, pg_stat_get_activity(sender.pid)) senders,
+    json_build_object('current', current_database(), 'preferred', preferred_database,
+        'stray_pids', array(select pid from pg_stat_activity
+            where application_name = 'tierce-driver' and usename = session_user
+            and pid <> pg_backend_pid() and datname in ('postgres', 'template1')
+            and datname is distinct from preferred_database)) maintenance_db
 -- `offset 0` evaluates these once, and before the position.
 from (select is_standby, conninfo, current_setting('synchronous_standby_names') synchronous_names,
         case when not is_standby then pg_current_wal_flush_lsn() end flushed,
-        case when is_standby and conninfo = '' then :replayed_all else false end is_replay_complete
+        case when is_standby and conninfo = '' then :replayed_all else false end is_replay_complete,
+        (select datname from pg_database, lateral (
+                select datallowconn and datconnlimit <> -2 is_open) state
+            where datname in ('postgres', 'template1') and (is_open or datname = current_database())
+            and pg_database.oid not in (select objid from pg_locks
+                where classid = 'pg_database'::regclass
+                and mode in ('ShareLock', 'AccessExclusiveLock')
+                -- A list of all locks is expensive. "C" accepts a statement in any encoding.
+                and exists (select from pg_stat_get_activity(null) statement
+                    where statement.state = 'active'
+                    and lower(statement.query collate "C") like '%database%'))
+            order by is_open desc, datname limit 1) preferred_database
     from pg_is_in_recovery() is_standby, current_setting('primary_conninfo') conninfo
     offset 0) server

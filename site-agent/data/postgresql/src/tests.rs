@@ -32,7 +32,9 @@ const STATUS: &str = r#"{"is_standby": false, "conninfo": "", "restore_command":
     "segment_bytes": 16777216, "is_full": false,
     "primary_timeline": 2, "is_replay_complete": false, "is_replay_paused": false,
     "is_replay_delayed": false, "max_wal_senders": 10, "listen_addresses": "*",
-    "is_read_only": false, "has_local_commits": false, "async_subscriptions": [], "senders": [
+    "is_read_only": false, "has_local_commits": false, "async_subscriptions": [],
+    "maintenance_db": {"current": "postgres", "preferred": "postgres", "stray_pids": []},
+    "senders": [
     {"name": "rome~0badcafe", "is_streaming": true, "sent_offset": 90, "replay_offset": 80}]}"#;
 const CONTROL_DATA: &str = "Database cluster state: shut down\nLatest checkpoint location: 1/A\n\
     Latest checkpoint's TimeLineID: 3\nmax_connections setting: 100\n\

@@ -259,13 +259,22 @@ impl ServerStatus {
         if self.has_blocking_save_error {
             return Some("it refuses all writes (MISCONF), because it cannot save; see its log");
         }
-        (self.max_memory_for_promotion(primary_limit) != self.max_memory)
+        (self.inherited_max_memory(primary_limit) != self.max_memory)
             .then_some("its data exceeds its limit, which a failover overrides; raise maxmemory")
+    }
+
+    /// Data far above the primary's last known limit shows that the limit has grown since. The
+    /// margin allows for a standby that stores the same keys in more memory than its primary.
+    pub(crate) fn max_memory_for_promotion(&self, primary_limit: Option<u64>) -> u64 {
+        let limit = self.inherited_max_memory(primary_limit);
+        let add_margin = |bytes: u64| bytes.saturating_add(bytes / 8);
+        let is_outdated = limit != 0 && self.counted_memory > add_margin(limit);
+        if is_outdated { add_margin(self.counted_memory) } else { limit }
     }
 
     /// Returns `primary_limit` if the server's own, smaller one would evict keys or refuse writes.
     /// That needs no more memory than before, because a standby ignores its limit.
-    pub(crate) fn max_memory_for_promotion(&self, primary_limit: Option<u64>) -> u64 {
+    fn inherited_max_memory(&self, primary_limit: Option<u64>) -> u64 {
         let is_exceeded =
             self.role == CopyRole::Standby && (1..self.counted_memory).contains(&self.max_memory);
         primary_limit

@@ -97,8 +97,26 @@ fn standby_is_too_small_only_below_its_data_and_its_primary() {
         let info = format!("{INFO} used_memory:30 {changes}").replace(' ', "\r\n");
         let status = ServerStatus::parse(&info, MARKER, &BTreeMap::new()).unwrap();
         assert_eq!(status.find_obstacle(primary_limit).is_some(), expected, "{changes}");
-        let limit = if expected { primary_limit.unwrap() } else { status.max_memory };
-        assert_eq!(status.max_memory_for_promotion(primary_limit), limit, "{changes}");
+    }
+}
+
+#[test]
+fn promotion_makes_room_for_the_data_even_if_the_known_limit_is_outdated() {
+    for (own_limit, primary_limit, expected) in [
+        (100, Some(1000), 1000),
+        (100, Some(0), 0),
+        (0, Some(100), 0),
+        (900, Some(1000), 900),
+        // A full cache keeps its limit, although the standby needs a little more memory.
+        (780, Some(780), 780),
+        (100, Some(100), 900),
+        (100, Some(200), 900),
+        (100, None, 900),
+    ] {
+        let info = format!("{INFO} used_memory:800 maxmemory:{own_limit}").replace(' ', "\r\n");
+        let status = ServerStatus::parse(&info, MARKER, &BTreeMap::new()).unwrap();
+        let limit = status.max_memory_for_promotion(primary_limit);
+        assert_eq!(limit, expected, "{own_limit} {primary_limit:?}");
     }
 }
 

@@ -55,7 +55,8 @@ from (select is_standby, conninfo, current_setting('synchronous_standby_names') 
                 select datallowconn and datconnlimit <> -2 is_open) state
             where datname in ('postgres', 'template1') and (is_open or datname = current_database())
             and pg_database.oid not in (select objid from pg_locks
-                where classid = 'pg_database'::regclass
+                -- Any role can take an advisory lock whose keys have the same numbers.
+                where locktype = 'object' and classid = 'pg_database'::regclass
                 and mode in ('ShareLock', 'AccessExclusiveLock')
                 -- A list of all locks is expensive. "C" accepts a statement in any encoding.
                 and exists (select from pg_stat_get_activity(null) statement

@@ -27,8 +27,6 @@ const LACKS_REWIND_GRANTS: &str = "exists (select from pg_roles, unnest(array[
     ]) signature
     where rolname = 'tierce' and not (has_function_privilege(oid, signature, 'execute')
         and has_database_privilege(oid, 'postgres', 'connect')))";
-const IS_POSTGRES_OPEN: &str = "exists (select from pg_database
-    where datname = 'postgres' and datallowconn and datconnlimit <> -2)";
 
 /// Only an unlogged relation has an `init` fork. The files spare a login to each database.
 const DATABASES_WITH_UNLOGGED_TABLES: &str = "select string_agg(distinct datname, ', ')
@@ -170,8 +168,8 @@ impl Postgresql {
     /// A restored dump can replace the database `postgres`, and with it the grants.
     pub(crate) async fn find_rewind_problem(&self, session: &Session) -> Result<Option<String>> {
         if session.query_bool("current_database() <> 'postgres'").await? {
-            let text = "a rewind would fail; create the database postgres, or allow connections";
-            return Ok((!session.query_bool(IS_POSTGRES_OPEN).await?).then(|| text.to_owned()));
+            let text = "a rewind would fail; create the database postgres, or make it admit logins";
+            return Ok(Some(text.to_owned()));
         }
         let mut words = self.spec.addresses.values().flat_map(|address| address.split(' '));
         let lacks_grants = words.any(|word| word == "user=tierce")

@@ -141,6 +141,8 @@ pub(crate) struct ServerStatus {
     pub skips_failed_commands: bool,
     /// The bytes that a primary compares with `max_memory`.
     counted_memory: u64,
+    /// The part of `counted_memory` that is in the buffers of clients.
+    client_memory: u64,
     pub dataset_bytes: u64,
     pub stops_writes_on_save_error: bool,
     /// A primary then answers each write with `MISCONF`, and a standby crashes at the next one.
@@ -213,6 +215,7 @@ impl ServerStatus {
             evicts_as_standby: parameter("replica-ignore-maxmemory") == "no",
             skips_failed_commands: parameter("propagation-error-behavior") == "ignore",
             counted_memory: number("used_memory").unwrap_or(0).saturating_sub(exempt_memory),
+            client_memory: number("mem_clients_normal").unwrap_or(0),
             dataset_bytes: number("used_memory_dataset").unwrap_or(0),
             stops_writes_on_save_error,
             has_blocking_save_error: has_aof_error
@@ -268,7 +271,8 @@ impl ServerStatus {
     pub(crate) fn max_memory_for_promotion(&self, primary_limit: Option<u64>) -> u64 {
         let limit = self.inherited_max_memory(primary_limit);
         let add_margin = |bytes: u64| bytes.saturating_add(bytes / 8);
-        let is_outdated = limit != 0 && self.counted_memory > add_margin(limit);
+        let data = self.counted_memory.saturating_sub(self.client_memory);
+        let is_outdated = limit != 0 && data > add_margin(limit);
         if is_outdated { add_margin(self.counted_memory) } else { limit }
     }
 

@@ -118,6 +118,9 @@ fn promotion_makes_room_for_the_data_even_if_the_known_limit_is_outdated() {
         let limit = status.max_memory_for_promotion(primary_limit);
         assert_eq!(limit, expected, "{own_limit} {primary_limit:?}");
     }
+    let info = format!("{INFO} used_memory:800 mem_clients_normal:700 maxmemory:100");
+    let status = ServerStatus::parse(&info.replace(' ', "\r\n"), MARKER, &BTreeMap::new());
+    assert_eq!(status.unwrap().max_memory_for_promotion(Some(100)), 100, "buffers are no data");
 }
 
 #[test]

@@ -57,6 +57,8 @@ pub(super) struct DropInClaims {
     configured_tickets: BTreeMap<String, Vec<String>>,
     /// The claims whose drop-ins systemd has loaded, keyed by root unit.
     pub(super) loaded_by_root: BTreeMap<String, DropInClaim>,
+    /// `None` until this process knows the configured resources.
+    pub(super) has_filesystem_resource: Option<bool>,
 }
 
 impl DropInClaims {
@@ -167,6 +169,8 @@ impl SystemdClient {
             );
         }
         self.lock_claims().configured_tickets.clone_from(&configured);
+        self.lock_claims().has_filesystem_resource =
+            Some(state.resources.iter().any(|r| r.agent.agent_type == "Filesystem"));
         let mut installed = run_blocking(InstalledDropIn::list).await;
         installed.retain(|drop_in| drop_in.owner == drop_in_owner(settings));
         let mut is_complete = true;
@@ -313,7 +317,7 @@ impl SystemdClient {
         on_demand.retain(|mount| !self.lock_claims().configured_tickets.contains_key(&mount.name));
         // Report an unmanaged mount only if there is no `Filesystem` resource. `ManagedUnit` has no
         // parameters, so any such resource could be the one that manages the mount.
-        if state.resources.iter().all(|resource| resource.agent.agent_type != "Filesystem")
+        if self.lock_claims().has_filesystem_resource != Some(true)
             && let Some(mount) = on_demand.pop()
         {
             state

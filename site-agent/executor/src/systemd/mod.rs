@@ -435,19 +435,8 @@ impl SystemdClient {
                 actions::stop_group(&manager, &group, cleanup, membership, wait_deadline).await
             }
             Action::Monitor => {
-                // Save a baseline for a running unit that Tierce has not started. Without one, the
-                // unit's skipped stop commands would not be run after a crash.
-                if group.root().is_active()
-                    && permit::path_required_by(group.root()).is_some()
-                    && !cleanup::baseline_path(unit).exists()
-                    && let Err(error) =
-                        Box::pin(adopt_group(&manager, settings, unit, &group)).await
-                {
-                    tracing::warn!(
-                        unit,
-                        %error,
-                        "cannot save the unit's baseline; a crash would skip its stop commands"
-                    );
+                if group.root().is_active() && permit::path_required_by(group.root()).is_some() {
+                    Box::pin(self.adopt_group(&manager, settings, unit, &group)).await;
                 }
                 if !context.is_probe && group.root().is_active() {
                     self.restore_start_permit(settings, unit);
@@ -629,22 +618,39 @@ impl SystemdClient {
         })??;
         Ok(current.insert(ManagerProxy::new(&connection).await?).clone())
     }
-}
 
-/// Fails only if the baseline cannot be saved. The stop commands need it in any case.
-async fn adopt_group(
-    manager: &ManagerProxy,
-    settings: &Settings,
-    root: &str,
-    group: &UnitGroup,
-) -> Result<(), UnitError> {
-    // Pacemaker may share the device with a resource of which Tierce has no record.
-    if !settings.is_pacemaker_managed
-        && let Err(error) = superblock::track_adopted_devices(manager, group).await
-    {
-        tracing::warn!(unit = root, %error, "cannot track the unit's block device");
+    /// Saves a baseline for a running unit that Tierce has not started. Without one, the unit's
+    /// skipped stop commands would not be run after a crash.
+    async fn adopt_group(
+        &self,
+        manager: &ManagerProxy,
+        settings: &Settings,
+        unit: &str,
+        group: &UnitGroup,
+    ) {
+        let is_new = !cleanup::baseline_path(unit).exists();
+        let has_filesystem_resource = self.lock_claims().has_filesystem_resource;
+        let tracked = match (settings.is_pacemaker_managed, has_filesystem_resource) {
+            (true, Some(has_resource)) => {
+                superblock::track_devices_under_pacemaker(manager, group, has_resource).await
+            }
+            (false, _) if is_new => superblock::track_adopted_devices(manager, group).await,
+            _ => Ok(()),
+        };
+        if let Err(error) = tracked {
+            tracing::warn!(unit, %error, "cannot track the unit's block device");
+        }
+        if is_new
+            && let Err(error) =
+                cleanup::save_baseline_if_absent(unit, &run_blocking(HostSnapshot::capture).await)
+        {
+            tracing::warn!(
+                unit,
+                %error,
+                "cannot save the unit's baseline; a crash would skip its stop commands"
+            );
+        }
     }
-    cleanup::save_baseline_if_absent(root, &run_blocking(HostSnapshot::capture).await)
 }
 
 fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {

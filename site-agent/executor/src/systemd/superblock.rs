@@ -67,6 +67,7 @@ pub(super) async fn track_adopted_devices(
     for unit in group.units() {
         if unit.unit_type() == "mount"
             && unit.is_active()
+            && !marker_path(&unit.name).exists()
             && let Some(device) = source_device(manager, &unit.name).await?
             && list_mounts_of_device(manager, &device).await?.len() == 1
         {
@@ -74,6 +75,20 @@ pub(super) async fn track_adopted_devices(
         }
     }
     Ok(())
+}
+
+/// Tierce does not see Pacemaker's starts, so each monitor adopts the group's devices. It has no
+/// record of a `Filesystem` resource without a ticket, which could share a device on purpose.
+pub(super) async fn track_devices_under_pacemaker(
+    manager: &ManagerProxy,
+    group: &UnitGroup,
+    has_filesystem_resource: bool,
+) -> Result<(), UnitError> {
+    if has_filesystem_resource {
+        group.units().try_for_each(|unit| permit::remove_if_exists(&marker_path(&unit.name)))
+    } else {
+        track_adopted_devices(manager, group).await
+    }
 }
 
 /// Returns `None` for an inactive bind mount, whose source is a directory.

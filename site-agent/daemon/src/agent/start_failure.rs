@@ -3,7 +3,8 @@
 //! `tierce_handover` decides if the ticket moves on, or back to its previous holder. The site
 //! then refuses the ticket for a while, so that the ticket does not circulate between sites. If no
 //! other site takes the ticket, this site retries after the same delay. `tierce tickets resume` or
-//! the loss of another site ends the delay.
+//! the loss of another site ends the delay. A primary that keeps crashing gets no delay if no other
+//! site may take over, because it serves clients and standbys between its crashes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -148,11 +149,16 @@ pub(super) async fn try_hand_over(
         let ticket = member.registry()?.ticket(ticket)?;
         add_site_reports(&mut context, member, ticket);
         let inputs = collect_handover_inputs(member, now, (ticket, term), cause, &context)?;
-        Some(decide_handover(&inputs))
+        Some((decide_handover(&inputs), ticket.data.is_some() && inputs.candidates.is_empty()))
     });
-    if let Some(decision) = decision.await.flatten() {
-        request_handover(&shared, (ticket, term), cause, &reason, decision).await;
+    let Some((decision, is_only_primary)) = decision.await.flatten() else { return };
+    if is_only_primary
+        && let Some(failure) = shared.state().ticket_failures.get_mut(&ticket)
+        && (failure.term, failure.cause) == (term, HandoverCause::CrashLoop)
+    {
+        failure.retry_at = Some(Instant::now());
     }
+    request_handover(&shared, (ticket, term), cause, &reason, decision).await;
 }
 
 /// Fills in what the sites have published about their resources.

@@ -10,7 +10,7 @@ use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::safeguard::{Safeguard, SafeguardView};
 use tierce_api::units::Span;
 use tierce_cib::views::ticket_deps::{CONTAINED_META_ATTRIBUTE, SITE_LOCAL_META_ATTRIBUTE};
-use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
@@ -99,15 +99,23 @@ impl ProtectionAssessment {
     }
 
     fn uncontained_finding(&self) -> Option<Finding> {
-        let Resource { id, containment, .. } = self.unprotected_resources().next()?;
+        let Resource { id, containment, top_level_id, .. } = self.unprotected_resources().next()?;
         let (ticket, names) = (&self.policy.ticket, join_ids(self.unprotected_resources()));
         let text = format!(
             "{names} may outlast the lease of the automatic ticket {ticket} ({id} is {containment})"
         );
         let mut remedy = self.safeguard_remedy();
         if *containment == Containment::Uncontained(UncontainedReason::Adopted) {
-            let revoke = Tierce::TicketsRevoke(&ticket);
-            remedy = remedy!("let Tierce start it: {revoke}, then grant it again; or, {remedy}");
+            remedy = if top_level_id.is_some() {
+                remedy!(
+                    "end any maintenance, then: {} {id} (under Pacemaker: crm_resource --restart \
+                     --resource {id}); or, {remedy}",
+                    Verb::ClusterRestart
+                )
+            } else {
+                let revoke = Tierce::TicketsRevoke(&ticket);
+                remedy!("let Tierce start it: {revoke}, then grant it again; or, {remedy}")
+            };
         }
         Some(self.config_finding(text, remedy))
     }
@@ -369,9 +377,14 @@ mod tests {
 
     #[test]
     fn adopted_resource_finding_names_an_unobserved_start() {
-        let assessment = auto_mode_assessment(Containment::Uncontained(UncontainedReason::Adopted));
-        let Finding { text, .. } = assessment.uncontained_finding().unwrap();
+        let mut assessment =
+            auto_mode_assessment(Containment::Uncontained(UncontainedReason::Adopted));
+        let Finding { text, remedy, .. } = assessment.uncontained_finding().unwrap();
         assert!(text.contains("did not observe its start"), "{text}");
+        assert!(remedy.contains("tickets revoke"), "{remedy}");
+        assessment.inventory.resources[0].top_level_id = Some("group".to_owned());
+        let Finding { remedy, .. } = assessment.uncontained_finding().unwrap();
+        assert!(remedy.contains("cluster restart fs") && !remedy.contains("revoke"), "{remedy}");
     }
 
     #[test]

@@ -245,16 +245,21 @@ impl AgentSnapshot {
         let name = &ticket.name;
         let report = self.current_copy_report(data, copy).filter(|_| !data.is_paused(copy))?;
         let (cause, problem, next) = match report.health {
-            StoreHealth::Stuck if is_serving_primary(ticket, data, copy) => (
-                Cause::NotRunning,
-                "is stuck: its storage or its server finishes no writes",
-                remedy!("free or repair its disk; in mode auto, a fit standby takes over"),
-            ),
-            StoreHealth::Stuck => (
-                Cause::StandbyUnfit,
-                "is stuck: its storage or its server finishes no writes",
-                remedy!("free or repair its disk, and read its server's log"),
-            ),
+            StoreHealth::Stuck => {
+                let step = match report.driver_error {
+                    Some(_) => {
+                        "remove the cause that this finding names; its server's log has more"
+                    }
+                    None => "free or repair its disk, and read its server's log",
+                };
+                let problem = "is stuck: its storage or its server finishes no writes";
+                if is_serving_primary(ticket, data, copy) {
+                    let next = remedy!("{step}; in mode auto, a fit standby takes over");
+                    (Cause::NotRunning, problem, next)
+                } else {
+                    (Cause::StandbyUnfit, problem, remedy!("{step}"))
+                }
+            }
             // A promotion pauses the reports, and the retry of a failed one stops the server.
             StoreHealth::Busy | StoreHealth::Unknown
                 if self.is_start_unfinished(ticket, copy)

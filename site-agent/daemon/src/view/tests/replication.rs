@@ -1,6 +1,6 @@
 //! Paris has the primary, and rome has a standby within `max-loss`.
 
-use tierce_ticket::data::{CopyRole, Position, ReplicationState, TimelineFork};
+use tierce_ticket::data::{CopyRole, Position, ReplicationState, StoreHealth, TimelineFork};
 use tierce_ticket::ids::CopyName;
 
 use super::{ViewFixture, member_name};
@@ -55,5 +55,22 @@ fn standby_needs_no_repair_while_its_primary_loads() {
         let findings = fixture.snapshot.copy_findings(&ticket);
         let finding = findings.iter().find(|f| f.text.contains("follow failed")).unwrap();
         assert!(finding.remedy.to_string().starts_with(advice), "{finding:?}");
+    }
+}
+
+#[test]
+fn stuck_copy_is_blamed_on_its_disk_only_without_another_cause() {
+    let mut fixture = ViewFixture::new();
+    fixture.grant_web_ticket(fixture.paris_session);
+    let mut ticket = fixture.snapshot.member_state.ticket("web").unwrap().clone();
+    for error in [None, Some("it has lost global/pg_control")] {
+        let mut data = ReplicationState::default();
+        let rome = CopyName::from(&member_name("rome"));
+        let report = &mut data.copies.entry(rome).or_default().report;
+        (report.health, report.driver_error) = (StoreHealth::Stuck, error.map(str::to_owned));
+        ticket.data = Some(data.into());
+        let findings = fixture.snapshot.copy_findings(&ticket);
+        let finding = findings.iter().find(|f| f.text.contains("is stuck")).unwrap();
+        assert_eq!(finding.remedy.contains("disk"), error.is_none(), "{finding:?}");
     }
 }

@@ -167,7 +167,8 @@ fn describe_unusable_routers(route: &RouteView) -> Option<String> {
 /// The unmet requirements of a ticket on this machine. Each field is a message for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MissingPrerequisites {
-    /// The ledger's loss policy differs from the configured one, or another site claims an address.
+    /// The ledger's loss policy differs from the configured one, or another site may have an
+    /// address or a service of the ticket.
     pub(crate) ledger_conflict: Option<String>,
     /// Another site has an address, a route or a name for the ticket that this one lacks.
     pub(crate) missing_endpoint: Option<Finding>,

@@ -65,6 +65,7 @@ pub mod routes;
 pub mod runner;
 pub mod samba;
 mod shared;
+mod shared_services;
 mod snapshot;
 mod start_backoff;
 mod stores;

@@ -203,6 +203,10 @@ pub(crate) const RELOAD_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same wait for a start. It outlasts lost commands, because a failed start moves the ticket.
 pub(crate) const START_CLAIM_TIMEOUT: Duration =
     tierce_ticket::limits::COMMAND_TIMEOUT.saturating_mul(3);
+/// How long a start waits for another site to release a ticket that shares a service with it.
+pub(crate) const SHARED_SERVICE_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a start waits for a new agent's first search for such services.
+pub(crate) const SHARED_SERVICE_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reload waits for the certificate's files. Renewals go on meanwhile.
 pub const CERTIFICATE_RELOAD_WAIT: Duration = Duration::from_secs(1);
 

@@ -28,6 +28,7 @@ use crate::health::MissingPrerequisites;
 use crate::history::History;
 use crate::limits::MAX_RETAINED_ALARMS;
 use crate::runner::RunnerHandle;
+use crate::shared_services::SharedService;
 use tierce_handover::{HandoverCause, LastHandover};
 
 /// A request that a client of the control socket sends to the main loop.
@@ -108,6 +109,8 @@ pub(crate) struct AgentState {
     /// The time at which each node's agent last sent a request about its copies.
     pub(crate) node_last_seen: BTreeMap<String, Instant>,
     pub(crate) claim_overrides: ClaimOverrides,
+    /// `None` until the first search has ended.
+    pub(crate) shared_services: Option<Arc<[SharedService]>>,
     pub(crate) alarms: VecDeque<AlarmView>,
     pub(crate) ticket_names: BTreeMap<TicketId, String>,
     /// The runner may lack an entry of `ticket_names`.

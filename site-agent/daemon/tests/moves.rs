@@ -143,3 +143,60 @@ fn failed_stop_forces_handover_only_if_guard_resets_machine() {
     assert_eq!(fetch_web_ticket(&unprotected, "rome")["site"], "paris");
     assert!(!unprotected.read_log("paris").contains("by force"), "{}", unprotected.log_tails());
 }
+
+/// The tickets `web` and `www` both have a resource for the service, whose agent finds only the
+/// instance that it has started under the same id.
+#[test]
+fn service_under_two_tickets_runs_at_one_site_and_fails_over() {
+    if !has_root_and_dummy_agent() {
+        return;
+    }
+    let [paris, rome] = SITES;
+    let mut cluster = AgentCluster::new(|_, text| {
+        let text = text.replace("heartbeat:Dummy", "test:job");
+        let ticket = &text[text.find("[[ticket]]").unwrap()..];
+        let twin = ticket.replace("\"web\"", "\"www\"").replace("\"dummy\"", "\"twin\"");
+        format!("ocf-root = '{}/ocf'\n{text}\n{twin}", cluster_dir_from_config(&text))
+    });
+    let body = r#"own=$OCF_RESKEY_state.$OCF_RESOURCE_INSTANCE
+case $1 in
+start) touch $own $OCF_RESKEY_state;;
+stop) rm -f $own $OCF_RESKEY_state;;
+monitor) [ -e $own ] || exit 7;;
+meta-data) echo '<resource-agent name="job"><parameters>
+<parameter name="state" unique="1"/></parameters></resource-agent>';;
+esac"#;
+    write_script(&cluster, "ocf/resource.d/test/job", body);
+    for site in SITES {
+        cluster.start_agent(site);
+    }
+    wait_for_status(&cluster, paris, "the cluster", |s| {
+        is_cluster_formed(s) && s["tickets"][1].is_object()
+    });
+    let runs = |cluster: &AgentCluster, site: &str| {
+        ["dummy", "twin"].map(|id| cluster.temp_path(&format!("{site}.state.{id}")).exists())
+    };
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    let mut second_grant = grant_request(rome, 20_000);
+    second_grant["name"] = "www".into();
+    let refused = cluster.control_request(rome, &second_grant);
+    cluster.assert_no_overlap();
+    assert!(str_field(&refused, "error").contains("paris may run"), "{refused}");
+    wait_for_status(&cluster, rome, "the second ticket joins the first", |s| {
+        runs(&cluster, paris) == [true; 2]
+            && s["findings"].to_string().contains("different tickets")
+    });
+
+    // A move of one ticket is refused before it stops anything, but both fail over together.
+    wait_for_status(&cluster, paris, "rome is unfit for web", |s| {
+        s["findings"].to_string().contains("as twin")
+    });
+    let mut request = move_request(rome);
+    request["wait_ms"] = 1_000.into();
+    let refused = expect_reply(&cluster, paris, &request, "error");
+    assert!(str_field(&refused, "error").contains("rome could not run it"), "{refused}");
+    cluster.kill_agent(paris);
+    wait_for_status(&cluster, rome, "the takeover", |_| runs(&cluster, rome) == [true; 2]);
+    // Later tests must not find the record of the second resource.
+    assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
+}

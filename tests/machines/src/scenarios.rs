@@ -49,6 +49,8 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "guests-mounts",
     "restart-pacemaker",
     "pacemaker-stopped",
+    "pacemaker-accidents",
+    "primary-crashes",
     "restart-nodes",
     "profile-change",
     "growing",
@@ -165,6 +167,21 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("stalled-disks", &[PACEMAKER_PAGE, "tests/machines/pages/stalled-disks.md"]),
     ("pacemaker-stopped", &[PACEMAKER_PAGE, "tests/machines/pages/pacemaker-stopped.md"]),
     ("pacemaker-units", &[PACEMAKER_PAGE, "tests/machines/pages/pacemaker-units.md"]),
+    (
+        "pacemaker-accidents",
+        &[
+            PACEMAKER_PAGE,
+            "tests/machines/pages/pacemaker-units.md",
+            "tests/machines/pages/pacemaker-accidents.md",
+        ],
+    ),
+    (
+        "primary-crashes",
+        &[
+            "tests/machines/pages/data-maintenance-before.md",
+            "tests/machines/pages/primary-crashes.md",
+        ],
+    ),
     (LSB_SCENARIO, &["docs/tutorials/first-failover.md"]),
     (
         "ldap",

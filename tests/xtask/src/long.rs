@@ -71,6 +71,8 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "pages",
                 "restart-pacemaker",
                 "pacemaker-stopped",
+                "pacemaker-accidents",
+                "primary-crashes",
                 "restart-nodes",
                 "profile-change",
                 "node-address",

@@ -3,7 +3,6 @@
 use tierce_cib::agents::{
     AgentCheckReport, InstalledAgents, check_agents_and_parameters, configured_agents,
 };
-use tierce_cib::duplicates::find_new_duplicates;
 use tierce_cib::schema::Problem;
 use tierce_cib::xml::Document;
 
@@ -44,10 +43,6 @@ pub(crate) fn find_introduced_agent_problems(old: &Document, new: &Document) -> 
         |a: &Problem, b: &Problem| (&a.element_label, &a.message) == (&b.element_label, &b.message);
     report.problems.retain(|problem| !before.problems.iter().any(|old| same(old, problem)));
     report.missing_agents.retain(|agent| !before.missing_agents.contains(agent));
-    // The node reports the duplicates that their names reveal.
-    let by_name = find_new_duplicates(old, new, &InstalledAgents::default());
-    let duplicates = find_new_duplicates(old, new, &installed).into_iter();
-    report.problems.extend(duplicates.filter(|problem| !by_name.contains(problem)));
     report
 }
 

@@ -19,7 +19,7 @@ pub struct ServiceIdentity<'a> {
 }
 
 /// A primitive of a CIB, or a resource of `agent.toml`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResourceDefinition<'a> {
     pub id: &'a str,
     /// The full name, such as `ocf:heartbeat:IPaddr2`.
@@ -52,7 +52,7 @@ pub fn normalize_unit_name(agent: &str) -> Option<&str> {
 
 /// All parameters count, because agents overstate `unique`: `Route` declares it of a destination,
 /// which two tables may share. Without a unique parameter, the id may tell two services apart.
-fn identify_service<'a>(
+pub fn identify_service<'a>(
     resource: &ResourceDefinition<'a>,
     installed: &InstalledAgents,
 ) -> Option<ServiceIdentity<'a>> {
@@ -65,6 +65,28 @@ fn identify_service<'a>(
     let has_unique =
         known.iter().any(|p| p.unique && parameters.iter().any(|(name, _)| p.name == *name));
     has_unique.then(|| ServiceIdentity { name: agent.clone(), parameters: parameters.clone() })
+}
+
+/// Lists the agents whose unit files or metadata decide whether a resource that `new` adds or
+/// changes is a duplicate.
+pub fn agents_to_identify(
+    old: &[ResourceDefinition<'_>],
+    new: &[ResourceDefinition<'_>],
+) -> BTreeSet<String> {
+    let is_unit =
+        |resource: &&ResourceDefinition<'_>| normalize_unit_name(&resource.agent).is_some();
+    let unchanged: BTreeSet<_> = old.iter().collect();
+    let changed = || new.iter().filter(|resource| !unchanged.contains(resource));
+    let mut copy_counts = BTreeMap::new();
+    for resource in new.iter().filter(|r| r.agent.starts_with("ocf:") && !r.parameters.is_empty()) {
+        *copy_counts.entry((&resource.agent, &resource.parameters)).or_insert(0) += 1;
+    }
+    let copies = changed().filter(|r| copy_counts.get(&(&r.agent, &r.parameters)) > Some(&1));
+    let mut agents: BTreeSet<_> = copies.map(|resource| resource.agent.clone()).collect();
+    if changed().any(|resource| is_unit(&resource)) && new.iter().filter(is_unit).count() > 1 {
+        agents.extend(old.iter().chain(new).filter(is_unit).map(|unit| unit.agent.clone()));
+    }
+    agents
 }
 
 fn group_by_service<'a>(
@@ -113,7 +135,7 @@ fn constant_parameters<'a>(
     Some(parameters)
 }
 
-fn primitive_definitions(doc: &Document) -> Vec<ResourceDefinition<'_>> {
+pub fn primitive_definitions(doc: &Document) -> Vec<ResourceDefinition<'_>> {
     let ids = IdIndex::new(doc);
     let mut definitions = Vec::new();
     for resource in primitive_resources(doc, &ids) {
@@ -123,14 +145,6 @@ fn primitive_definitions(doc: &Document) -> Vec<ResourceDefinition<'_>> {
         }
     }
     definitions
-}
-
-/// Groups the primitives' ids. Leaves out those whose service `installed` does not identify.
-pub fn primitives_by_service<'a>(
-    doc: &'a Document,
-    installed: &InstalledAgents,
-) -> BTreeMap<ServiceIdentity<'a>, Vec<&'a str>> {
-    group_by_service(&primitive_definitions(doc), installed)
 }
 
 /// Applies [`find_newly_duplicated_services`] to a change of a CIB.
@@ -194,6 +208,9 @@ mod tests {
             .unwrap();
             assert_eq!(find_new_duplicates(&empty, &doc, &installed).len(), expected, "{second}");
             assert!(find_new_duplicates(&doc, &doc, &installed).is_empty());
+            let resources = primitive_definitions(&doc);
+            assert!(expected == 0 || !agents_to_identify(&resources[..1], &resources).is_empty());
+            assert!(agents_to_identify(&resources, &resources).is_empty());
         }
     }
 }

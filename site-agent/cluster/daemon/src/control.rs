@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use tierce_cib::patch::apply;
 use tierce_cib::xml::Document;
 pub use tierce_coordinator::{Consequence, HeldLease};
 use tierce_fencing::NodeOffConfirmation;
@@ -11,6 +12,7 @@ use tierce_hooks::AlertHookView;
 use tierce_rpc::{Call, CallError, Connection, FrameError, Server, ServerLimits};
 use tokio::sync::oneshot;
 
+use crate::duplicates::{predict_duplicates, reject_duplicates};
 pub use crate::error::{ControlError, NodeError};
 use crate::handle::{AckSender, NodeCommand, NodeHandle, serve_agent};
 use crate::limits::{
@@ -184,15 +186,9 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
             query_node(handle, |reply| NodeCommand::GetAlertAgents(call.send_test_event, reply))
         },
         GetTicketUse(call) => query_node(handle, |reply| NodeCommand::GetTicketUse(call.0, reply)),
-        CompareCib(call) => {
-            let cib = parse_cib(call.0)?;
-            query_node(handle, |reply| NodeCommand::CompareCib(cib, reply))
-        },
-        PatchCib(call) => submit_change(handle, |ack| NodeCommand::PatchCib(call.0, ack)),
-        PushCib(call) => {
-            let cib = parse_cib(call.cib)?;
-            submit_change(handle, |ack| NodeCommand::PushCib(cib, call.force, ack))
-        },
+        CompareCib(call) => compare_cib(handle, parse_cib(call.0)?),
+        PatchCib(call) => patch_cib(handle, call.0),
+        PushCib(call) => push_cib(handle, parse_cib(call.cib)?, call.force),
         UpdateStatus(call) => submit_change(handle, |ack| NodeCommand::UpdateStatus(call.0, ack)),
         FenceNode(call) => submit_change(handle, |ack| NodeCommand::FenceNode(call.0, ack)),
         PowerOnNode(call) => submit_change(handle, |ack| NodeCommand::PowerOnNode(call.0, ack)),
@@ -222,6 +218,29 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         },
         ForgetJournal(_) => submit_change(handle, NodeCommand::DiscardJournal),
     }
+}
+
+async fn compare_cib(
+    handle: &NodeHandle,
+    cib: Box<Document>,
+) -> Result<Vec<Consequence>, NodeError> {
+    let new = cib.clone();
+    let duplicates = Box::pin(predict_duplicates(handle, |_| Some(*new))).await?;
+    let mut consequences = query_node(handle, |reply| NodeCommand::CompareCib(cib, reply)).await?;
+    consequences.extend(duplicates);
+    Ok(consequences)
+}
+
+async fn patch_cib(handle: &NodeHandle, patchset: String) -> Result<(), NodeError> {
+    let text = patchset.clone();
+    reject_duplicates(handle, |live| apply(live, &Document::parse(text).ok()?).ok()).await?;
+    submit_change(handle, |ack| NodeCommand::PatchCib(patchset, ack)).await
+}
+
+async fn push_cib(handle: &NodeHandle, cib: Box<Document>, force: bool) -> Result<(), NodeError> {
+    let new = cib.clone();
+    reject_duplicates(handle, |_| Some(*new)).await?;
+    submit_change(handle, |ack| NodeCommand::PushCib(cib, force, ack)).await
 }
 
 async fn reload_ring_keys(handle: &NodeHandle) -> Result<(), NodeError> {

@@ -99,6 +99,7 @@ pub enum NodeCommand {
 pub struct NodeHandle {
     pub(crate) command_tx: mpsc::Sender<NodeCommand>,
     pub(crate) trail: crate::trail::Spool,
+    pub(crate) executor: tierce_executor::Executor,
 }
 
 impl NodeHandle {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tierce_cib::agents::{AgentParameter, InstalledAgents};
 use tierce_executor::unit_names::{SYSTEMD_UNIT_DIRS, resolve_unit_names};
-use tierce_executor::{AgentMetadata, ResourceSpec};
+use tierce_executor::{AgentMetadata, Executor, ResourceSpec};
 use tierce_fencing::AgentDirs;
 use tierce_sys::process::{CaptureLimit, ProgramRunner};
 
@@ -32,37 +32,53 @@ pub async fn discover_installed_agents(
     let ocf = agents.executor.settings().ocf_root.join("resource.d");
     let fence =
         settings.fence_agent_dir.clone().unwrap_or_else(|| AgentDirs::default().fence_agents);
-    let mut discovered = InstalledAgents {
-        names: installed_agent_names(&ocf, &fence, used),
-        unit_by_agent: resolve_unit_names(used),
-        ..InstalledAgents::default()
-    };
+    let names = installed_agent_names(&ocf, &fence, used);
+    let mut discovered = InstalledAgents { names, ..InstalledAgents::default() };
     let used_names = used.intersection(&discovered.names).cloned().collect::<Vec<_>>();
     for name in used_names {
         let metadata = match name.strip_prefix("stonith:") {
             Some(program) if program.starts_with("fence_") => {
                 fetch_fence_agent_metadata(&fence.join(program)).await
             }
-            _ => match ResourceSpec::new("described", &name) {
-                Ok(spec) => {
-                    agents.executor.cached_metadata(&spec).await.map(|metadata| (*metadata).clone())
-                }
-                Err(_) => None,
-            },
+            _ => fetch_resource_agent_metadata(&agents.executor, &name).await,
         };
         // Without metadata, an agent's parameters are not validated.
         if let Some(metadata) = metadata.filter(|metadata| !metadata.parameters.is_empty()) {
-            let parameters = metadata.parameters.into_iter().map(|parameter| AgentParameter {
-                required: parameter.required
-                    && parameter.default.is_none_or(|text| text.is_empty()),
-                unique: parameter.unique,
-                name: parameter.name,
-                obsoletes: parameter.obsoleted_name,
-            });
-            discovered.parameters_by_agent.insert(name, parameters.collect());
+            discovered.parameters_by_agent.insert(name, to_agent_parameters(metadata));
         }
     }
     Ok(discovered)
+}
+
+/// Resolves the aliases of the units among `agents`, and fetches the parameters of the OCF agents.
+/// Leaves out an agent that gives no metadata. Waits for a stalled disk.
+pub async fn identify_agents(executor: &Executor, agents: BTreeSet<String>) -> InstalledAgents {
+    let mut installed = InstalledAgents::default();
+    if agents.is_empty() {
+        return installed;
+    }
+    for name in agents.iter().filter(|name| name.starts_with("ocf:")) {
+        if let Some(metadata) = Box::pin(fetch_resource_agent_metadata(executor, name)).await {
+            installed.parameters_by_agent.insert(name.clone(), to_agent_parameters(metadata));
+        }
+    }
+    let units = tokio::task::spawn_blocking(move || resolve_unit_names(&agents)).await;
+    InstalledAgents { unit_by_agent: units.unwrap_or_default(), ..installed }
+}
+
+async fn fetch_resource_agent_metadata(executor: &Executor, name: &str) -> Option<AgentMetadata> {
+    let spec = ResourceSpec::new("described", name).ok()?;
+    executor.cached_metadata(&spec).await.map(|metadata| (*metadata).clone())
+}
+
+fn to_agent_parameters(metadata: AgentMetadata) -> Vec<AgentParameter> {
+    let parameters = metadata.parameters.into_iter().map(|parameter| AgentParameter {
+        required: parameter.required && parameter.default.is_none_or(|text| text.is_empty()),
+        unique: parameter.unique,
+        name: parameter.name,
+        obsoletes: parameter.obsoleted_name,
+    });
+    parameters.collect()
 }
 
 fn list_dir(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {

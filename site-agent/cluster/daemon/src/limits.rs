@@ -25,6 +25,8 @@ pub const SHORT_CONFIRM_OFF_POWER_QUERY_TIMEOUT: Duration = Duration::from_secs(
 /// The timeout of a fence device action that an operator requests. It must be less than
 /// `CONTROL_REQUEST_TIMEOUT`, so that the result still reaches the operator.
 pub const MANUAL_FENCE_ACTION_TIMEOUT: Duration = Duration::from_secs(18);
+/// How long a change of the CIB waits for unit files and agents' metadata, to rule out duplicates.
+pub const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a fence device is checked if the CIB gives it no monitor operation.
 pub const DEFAULT_FENCE_DEVICE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The pause before `tierce-dump watch`, which prepares the crash kernel, is restarted after a

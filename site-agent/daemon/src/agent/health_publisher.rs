@@ -265,7 +265,7 @@ fn commands_to_publish_health(
 pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
     let mut links = None;
     loop {
-        let mut conflicts = Vec::new();
+        let mut conflicts = super::shared_services::find_blocked_tickets(&shared).await;
         for name in shared.config().tickets_with_freeze_policy() {
             conflicts.extend(
                 super::freeze::loss_policy_conflict(&shared, &name)

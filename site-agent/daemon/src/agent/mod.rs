@@ -10,6 +10,7 @@
 //! - `signals`: requests to stop, reload or restart.
 //! - `runner_bridge`: holder → runner → member.
 //! - `addresses`: claims service addresses before a start or a reload opens them.
+//! - `shared_services`: withholds a start while another site runs the service under another ticket.
 //! - `crash_recovery`: keeps the tickets' previous settings after a crash.
 //! - `ledger_events`: reacts to applied ledger entries.
 //! - `config_sync`: reloads the configuration and writes its tickets to the ledger.
@@ -50,6 +51,7 @@ mod outages;
 mod probes;
 mod report_listener;
 mod runner_bridge;
+mod shared_services;
 mod shutdown;
 mod signals;
 mod site_fencing;
@@ -142,10 +144,13 @@ struct Agent {
     /// The tickets whose endpoints from before a reload are still in the guard's copy of the file.
     tickets_with_old_settings: Vec<String>,
     /// Run commands that were withheld from the runner, because agent.toml has loss policy freeze
-    /// and the ledger does not, or because an address is not claimed. They are retried later.
+    /// and the ledger does not, or because another site may have an address or a service of the
+    /// ticket. They are retried later.
     refused_starts: BTreeMap<TicketId, Term>,
     /// The times at which starts fail, unless the ledger has recorded their addresses by then.
     claim_deadlines: BTreeMap<TicketId, Instant>,
+    /// Since when each start has waited because of a service that tickets may share.
+    shared_service_waits: BTreeMap<TicketId, Instant>,
     /// A reload and each round of retries discard it.
     claim_snapshot: Option<ClaimSnapshot>,
     tickets_with_addresses: BTreeSet<String>,
@@ -319,6 +324,7 @@ impl Agent {
             freeze_policy_tickets: config.tickets_with_freeze_policy(),
             tickets_with_old_settings: Vec::new(),
             refused_starts: BTreeMap::new(),
+            shared_service_waits: BTreeMap::new(),
             claim_deadlines: BTreeMap::new(),
             claim_snapshot: None,
             tickets_with_addresses: addresses::tickets_with_addresses(&config),

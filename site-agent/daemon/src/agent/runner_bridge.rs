@@ -27,6 +27,7 @@ impl Agent {
         if let HolderCommand::Stop { ticket, .. } | HolderCommand::Forget { ticket, .. } = &command
         {
             self.abandon_claim_attempt(*ticket);
+            self.shared_service_waits.remove(ticket);
         }
         let command = match command {
             HolderCommand::Run { ticket, term } => {
@@ -38,7 +39,9 @@ impl Agent {
                     self.refused_starts.insert(ticket, term);
                     return self.handle_start_failure(ticket, term, &reason);
                 }
-                if !self.claim_addresses_for_start(ticket, &name, term).await {
+                if !self.check_shared_services_for_start(ticket, &name, term).await
+                    || !self.claim_addresses_for_start(ticket, &name, term).await
+                {
                     self.refused_starts.insert(ticket, term);
                     return;
                 }

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 /// Applies to cheap requests, such as a lease update.
 pub(crate) const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an observation of Pacemaker waits for the unit files that reveal duplicate resources.
-pub(crate) const DUPLICATE_SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
 /// A start fails if the cluster stays idle this long without running the service.
 pub(crate) const CLUSTER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A grant waits this long for the followers to allow the service on their nodes.

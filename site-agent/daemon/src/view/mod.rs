@@ -122,7 +122,7 @@ impl AgentSnapshot {
         member_state: MemberSnapshot,
     ) -> Self {
         let config = shared.config();
-        let runner = shared.runner.view().await;
+        let mut runner = shared.runner.view().await;
         let links = shared.member.peer_connectivity().await;
         let headroom = shared.member.headroom_by_site().await;
         let rtts = shared
@@ -140,6 +140,8 @@ impl AgentSnapshot {
         let (local_clone_finding, peer_clone_findings) = crate::clones::findings(shared, &config);
         let keys = certificates::KeyListState::capture(shared.host.link(), &config.tenant);
         let state = shared.state();
+        let services = state.shared_services.as_deref().unwrap_or_default();
+        runner.findings.extend(services.iter().map(crate::shared_services::SharedService::finding));
         // Without a majority, this member's ledger may lag behind the holder's fence record.
         let applied_index = member_state.is_quorate().then_some(member_state.applied_index);
         let faults = runner.tickets.iter().filter_map(|(name, status)| {

@@ -90,6 +90,7 @@ impl NodeHandle {
         let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_CONTROL_REQUESTS);
         let mut reconciler = tierce_reconciler::Reconciler::new(&action_executor.executor);
         reconciler.spawn_gate_scans(&action_executor.executor);
+        let executor = action_executor.executor.clone();
         let task = NodeTask {
             alerts: AlertDispatcher::new(&settings.node, settings.node_id()?.0, node.cib()),
             node,
@@ -140,7 +141,8 @@ impl NodeHandle {
             sbd_disk_watchers: tierce_fencing::sbd::DiskWatchers::default(),
         };
         tokio::spawn(task.run(events, request_rx, journal_rx));
-        Ok(Self { command_tx: request_tx, trail: crate::trail::Spool::in_dir(&settings.state_dir) })
+        let trail = crate::trail::Spool::in_dir(&settings.state_dir);
+        Ok(Self { command_tx: request_tx, trail, executor })
     }
 }
 

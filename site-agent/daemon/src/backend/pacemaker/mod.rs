@@ -13,7 +13,6 @@
 
 mod cib;
 mod dependents;
-mod duplicate_units;
 pub(crate) mod followers;
 mod local_node;
 mod observation;

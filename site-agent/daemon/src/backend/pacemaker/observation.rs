@@ -18,7 +18,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};
-use super::duplicate_units::{duplicate_unit_findings, search_with_timeout};
 use super::{
     BackendError, SiteObservation, cib, current_moment, local_node_name, run_pacemaker_command,
     with_cib,
@@ -99,7 +98,7 @@ pub(super) async fn observe_and_repair_constraints(
         return Ok(last);
     }
     let has_leftovers = is_active_agent && repair_constraints(tickets, false, deadline).await?;
-    let (mut observation, doc) =
+    let mut observation =
         read_cluster_and_record_dependents(dependents, tickets.to_vec(), deadline).await?;
     if has_leftovers {
         // Give the nodes time to unbind their units before the obsolete constraints are deleted.
@@ -108,10 +107,6 @@ pub(super) async fn observe_and_repair_constraints(
         sleep(UNIT_UNBIND_DELAY).await;
         repair_constraints(tickets, true, deadline + UNIT_UNBIND_DELAY).await?;
     }
-    let (duplicates, is_current) = search_with_timeout(move || duplicate_unit_findings(&doc)).await;
-    observation.findings.extend(duplicates);
-    // Without a key, the next poll searches again.
-    let pacemaker_cache_key = pacemaker_cache_key.filter(|_| is_current);
     // The first observation is not logged, because its operations predate this agent.
     if is_active_agent && last.local_node.is_some() {
         log_cluster_changes(&last, &observation);
@@ -139,7 +134,7 @@ pub(super) async fn read_cluster_and_record_dependents(
     dependents: &Arc<DependentResourceTracker>,
     tickets: Vec<String>,
     deadline: Instant,
-) -> Result<(SiteObservation, Document), BackendError> {
+) -> Result<SiteObservation, BackendError> {
     let (node, dependents) = (local_node_name(deadline).await?, dependents.clone());
     let requested_at = Instant::now();
     with_cib(deadline, move |doc| {
@@ -154,7 +149,7 @@ pub(super) async fn read_cluster_and_record_dependents(
                 .unzip();
         cluster_findings.extend(cib::takeover_findings(doc, &states, current_moment()?));
         dependents.update_from_cib(doc, &node, &stops, requested_at)?;
-        let observation = SiteObservation {
+        Ok(SiteObservation {
             tickets: states,
             inventories: resource_inventories_by_ticket(doc, ClusterManager::Pacemaker),
             findings: cluster_findings,
@@ -169,8 +164,7 @@ pub(super) async fn read_cluster_and_record_dependents(
             local_node: Some(node),
             is_out_of_service: cib::out_of_service_reason(doc).is_some(),
             ..SiteObservation::default()
-        };
-        Ok((observation, doc.clone()))
+        })
     })
     .await
 }

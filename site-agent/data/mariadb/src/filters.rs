@@ -64,7 +64,10 @@ impl Mariadb {
     /// Returns whether this copy has ever replicated with a filter, or from a foreign source.
     pub(crate) async fn update_filter_marker(&self, status: &ServerStatus) -> Result<bool> {
         let is_copy = |name: &str| self.spec.other_copies().any(|copy| copy.as_str() == name);
-        if status.may_have_skipped_events(is_copy) || status.has_errant_applier() {
+        if status.may_have_skipped_events(is_copy)
+            || status.has_errant_applier()
+            || status.has_foreign_transactions()
+        {
             self.is_filter_marker_pending.set(true);
         }
         let is_pending = self.is_filter_marker_pending.get();

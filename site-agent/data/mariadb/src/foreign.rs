@@ -4,17 +4,23 @@
 //! would count in place of missing commits. The driver disables it at a former primary, and never
 //! starts or deletes it.
 
+use std::time::Duration;
+
 use tierce_driver_api::{Result, bail};
+use tokio::time::timeout;
 
 use crate::session::{Session, quote};
 use crate::settings::split_address;
-use crate::status::{Columns, ServerStatus};
+use crate::status::{Columns, GtidPosition, ServerStatus};
+use crate::tools::RemoteServer;
 
 /// The account that the set-up creates. It identifies a connection to a copy that was removed.
 const REPLICATION_USER: &str = "tierce";
 /// The longest `MASTER_DELAY`, 68 years. A disabled connection has this minus the operator's delay.
 /// That outlasts a restart, makes `START SLAVE` harmless, and keeps the operator's value.
 const MAX_DELAY_SECS: u32 = 2_147_483_647;
+/// A takeover may wait behind this query to a lost primary.
+const DOMAIN_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub(crate) struct ForeignConnection {
@@ -59,10 +65,48 @@ impl ServerStatus {
         self.errant_connections().any(|connection| connection.is_applying)
     }
 
+    /// Finds transactions that have not come through the connection to the primary. They reveal a
+    /// foreign connection that no poll has seen.
+    ///
+    /// Other checks cover the GTIDs of the two copies, which `RESET MASTER` can set back.
+    pub(crate) fn has_foreign_transactions(&self) -> bool {
+        let (Some(source), Some(primary_id)) = (&self.source, self.timeline_server_id) else {
+            return false;
+        };
+        self.is_read_only
+            && self.source_count == 1
+            && source.has_run
+            && source.uses_gtid
+            && source.received.offset() > 0
+            && self.earlier_logged.0.values().any(|&gtid| {
+                ![self.server_id, primary_id].contains(&gtid.server_id)
+                    && !source.received.contains(gtid)
+            })
+    }
+
     /// A stopped connection may have run between two polls, or while the agent was down.
     pub(crate) fn ensure_no_errant_connection(&self) -> Result<()> {
         match self.errant_connections().next() {
             Some(connection) => bail!("{}", connection.warning(self.is_read_only)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl RemoteServer<'_> {
+    /// A primary rejects a standby that is ahead of it, but ignores a domain that it does not know.
+    /// If it does not answer, the attempt to replicate reports why.
+    pub(crate) async fn check_domains(&self, logged: &GtidPosition) -> Result<()> {
+        const QUERY: &str = "select @@gtid_binlog_pos union select @@gtid_slave_pos";
+        let Ok(Ok(answer)) = timeout(DOMAIN_QUERY_TIMEOUT, self.query(QUERY)).await else {
+            return Ok(());
+        };
+        let known = answer.lines().map(GtidPosition::parse).collect::<Result<Vec<_>>>()?;
+        let is_known = |domain: &u32| known.iter().any(|position| position.0.contains_key(domain));
+        match logged.0.keys().find(|domain| !is_known(domain)) {
+            Some(domain) => {
+                bail!("it must be reseeded: the primary lacks its GTID domain {domain}")
+            }
             None => Ok(()),
         }
     }

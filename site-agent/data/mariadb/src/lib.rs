@@ -2,6 +2,8 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod background_scan;
+mod definition_scan;
 mod engine_scan;
 mod filters;
 mod foreign;
@@ -16,8 +18,8 @@ mod status;
 mod system_tables;
 #[cfg(test)]
 mod tests;
-mod text_scan;
 mod tools;
+mod verify;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -39,8 +41,7 @@ use tierce_driver_api::{
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, WarningKind};
 use tokio::time::{Instant, sleep};
 
-use crate::engine_scan::EngineScan;
-use crate::privileges::PrivilegeScan;
+use crate::background_scan::{BackgroundScan, run_scan};
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
@@ -52,8 +53,8 @@ const PROMOTED_FILE: &str = "tierce.promoted";
 const LOG_RECORD_FILE: &str = "tierce.binlog";
 const ROW_CACHE_FILE: &str = "tierce.row";
 
-/// The whole check has 10 s, and a large table must not hide its other results.
-const TEXT_CHECK_LIMIT: Duration = Duration::from_secs(3);
+/// The whole check has 10 s, and many tables must not hide its other results.
+const DEFINITION_CHECK_LIMIT: Duration = Duration::from_secs(3);
 const PRIVILEGE_CHECK_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -69,8 +70,10 @@ struct ServerProcess {
     row_cache: Rc<RefCell<CopyRowCache>>,
     /// The text of `ROW_CACHE_FILE`, once it has been read.
     saved_row: Option<String>,
-    engine_scan: EngineScan,
-    privilege_scan: PrivilegeScan,
+    /// The ledger may count on semi-sync, so only the driver may switch it off.
+    requires_semi_sync: bool,
+    engine_scan: BackgroundScan,
+    privilege_scan: BackgroundScan,
 }
 
 pub struct Mariadb {
@@ -88,7 +91,9 @@ impl Mariadb {
     async fn take_session(&self) -> Result<Session> {
         let pop = || self.idle_sessions.borrow_mut().pop();
         while let Some(mut session) = pop() {
-            let is_stale = self.process.borrow().privilege_scan.is_stale(&session);
+            // An older session may lack privileges that the account has regained.
+            let restored_at = self.process.borrow().privilege_scan.state().cleared_at;
+            let is_stale = restored_at.is_some_and(|time| session.opened_at < time);
             if !is_stale && session.is_alive().await {
                 return Ok(session);
             }
@@ -193,8 +198,14 @@ impl Mariadb {
     }
 
     async fn observe_server(&self, session: &mut Session) -> Result<StoreObservation> {
-        self.process.borrow_mut().privilege_scan.start_if_due(&self.settings);
+        self.process.borrow_mut().privilege_scan.start_if_due(
+            &self.settings,
+            privileges::SCAN_INTERVAL,
+            privileges::read_warning,
+        );
         let mut status = self.read_status(session).await?;
+        // This cannot wait for `reconcile`. After a failure, the poll still drops the standby.
+        let _ = self.restore_semi_sync(session, &status).await;
         if let Some(id) = status.semi_sync.overdue_query_id {
             // The age is that of the statement, which may only just have begun its commit.
             sleep(Duration::from_millis(200)).await;
@@ -204,11 +215,11 @@ impl Mariadb {
             }
         }
         let mut observation = status.to_observation(&self.spec.other_copies().collect::<Vec<_>>());
-        self.process.borrow().engine_scan.annotate(&mut observation);
+        engine_scan::annotate(&self.process.borrow().engine_scan.state(), &mut observation);
         let blocker = status.ensure_no_errant_connection().err();
         system_tables::annotate(&self.settings.directory, status.version, &mut observation).await?;
         // It is only a warning, because the open sessions may still be able to take over.
-        let missing = self.process.borrow().privilege_scan.warning();
+        let missing = self.process.borrow().privilege_scan.state().warning.clone();
         observation.warnings.extend(missing.map(|text| (WarningKind::Promotion, text)));
         if let Some(error) = blocker {
             observation.warnings.insert(WarningKind::Promotion, error.to_string());
@@ -305,7 +316,7 @@ impl Driver for Mariadb {
         let options = self.settings.read_options().await?;
         let mut problems = BTreeSet::from_iter(options.boot_problem().map(str::to_owned));
         problems.extend(options.filter_problem());
-        let scan = Box::pin(privileges::read_warning(&self.settings));
+        let scan = Box::pin(run_scan(&self.settings, privileges::read_warning));
         if let Ok(Ok(warning)) = tokio::time::timeout(PRIVILEGE_CHECK_LIMIT, scan).await {
             problems.extend(warning);
         }
@@ -315,7 +326,7 @@ impl Driver for Mariadb {
             let status = session.status().await?;
             ensure!(!status.has_filter, FILTER_PROBLEM);
             status.ensure_unfiltered()?;
-            Box::pin(session.check_text(TEXT_CHECK_LIMIT)).await
+            Box::pin(session.check_definitions(DEFINITION_CHECK_LIMIT)).await
         });
         let errors = [
             server.await.err().filter(|error| !is_not_listening(error) && !is_busy(error)),
@@ -343,7 +354,14 @@ impl Driver for Mariadb {
             if status.is_read_only {
                 session.stop_appliers(&status.foreign_connections).await?;
             } else {
-                self.process.borrow_mut().engine_scan.start_if_due(&self.settings);
+                let mut process = self.process.borrow_mut();
+                // The driver may have restarted since `synchronize`.
+                process.requires_semi_sync |= status.semi_sync.delays_commits;
+                process.engine_scan.start_if_due(
+                    &self.settings,
+                    engine_scan::SCAN_INTERVAL,
+                    engine_scan::read_warning,
+                );
             }
             // A failed write must not prevent the repairs below.
             let saved =
@@ -450,7 +468,7 @@ impl Driver for Mariadb {
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
         if standbys.is_empty() {
-            return self.with_session(primary::disable_semi_sync).await;
+            return self.with_session(async |session| self.disable_semi_sync(session).await).await;
         }
         // Any replica's acknowledgement releases a commit, so it proves nothing about one of many.
         ensure!(

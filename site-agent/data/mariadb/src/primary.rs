@@ -20,6 +20,9 @@ const READ_LOCK: &str = "flush no_write_to_binlog tables with read lock";
 const RELEASE_LOCK: &str = "do release_lock('tierce')";
 const LOG_SENDERS: &str = "command = 'Binlog Dump'";
 pub(crate) const DISABLE_SEMI_SYNC: &str = "set global rpl_semi_sync_master_enabled = 0";
+/// The timeout is 31 years.
+const FORBID_FALLBACK: &str = "set global rpl_semi_sync_master_timeout = 1000000000000,
+    global rpl_semi_sync_master_wait_no_slave = 1";
 
 /// Returns a condition of SQL. `KILL` would let a waiting commit succeed without its standby.
 fn is_not_committing() -> String {
@@ -37,12 +40,6 @@ async fn acquire_lock(session: &mut Session) -> Result<()> {
         session.kill_sessions(&intruders).await?;
     }
     Ok(())
-}
-
-pub(crate) async fn disable_semi_sync(session: &mut Session) -> Result<()> {
-    session.run(&[DISABLE_SEMI_SYNC]).await?;
-    // The connection of a standby that has not answered may be dead. A live one comes back.
-    session.kill_sessions(LOG_SENDERS).await.map(drop)
 }
 
 /// Takes the text of `PROMOTED_FILE`. An incomplete one may mean any process.
@@ -196,11 +193,11 @@ impl Mariadb {
         // A full disk may still take an empty file, which stands for any process.
         let write = move |text: &str| std::fs::write(&marker, text);
         blocking(move || Ok(write(&text).or_else(|_| write(""))?)).await?;
-        let position = status.position();
+        let (position, was_waiting) = (status.position(), status.semi_sync.is_enabled);
+        self.process.borrow_mut().requires_semi_sync = was_waiting;
         if position.timeline != timeline {
             // A backup's locks would block the update.
             self.end_client_sessions(session).await?;
-            let was_waiting = status.semi_sync.is_enabled;
             // The first transaction does not wait for a standby, because none may be there.
             session.run(&[DISABLE_SEMI_SYNC]).await?;
             let last = position.offset.max(status.logged.offset()).max(status.applied.offset());
@@ -234,11 +231,42 @@ impl Mariadb {
         session.run(&["set global read_only = 0", RELEASE_LOCK]).await.map(drop)
     }
 
+    pub(crate) async fn disable_semi_sync(&self, session: &mut Session) -> Result<()> {
+        self.process.borrow_mut().requires_semi_sync = false;
+        session.run(&[DISABLE_SEMI_SYNC]).await?;
+        // The connection of a standby that has not answered may be dead. A live one comes back.
+        session.kill_sessions(LOG_SENDERS).await.map(drop)
+    }
+
+    /// Makes commits wait again after an administrator's change. This needs no ledger, which a
+    /// primary that is cut off could not reach. The server has counted each gap, so the proof stays
+    /// invalid until `synchronize`.
+    ///
+    /// The wait point stays, because a commit can miss both points while it changes.
+    pub(crate) async fn restore_semi_sync(
+        &self,
+        session: &mut Session,
+        status: &ServerStatus,
+    ) -> Result<()> {
+        if status.is_read_only
+            || status.semi_sync.delays_commits
+            || !self.process.borrow().requires_semi_sync
+        {
+            return Ok(());
+        }
+        // Only switching it off and on ends a fallback. That would release waiting commits, but
+        // there are none during a fallback.
+        let restore = format!(
+            "begin not atomic {FORBID_FALLBACK};
+            if (select variable_value from information_schema.global_status
+                where variable_name = 'rpl_semi_sync_master_status') = 'OFF'
+            then {DISABLE_SEMI_SYNC}, global rpl_semi_sync_master_enabled = 1; end if; end"
+        );
+        session.run(&[&restore]).await.map(drop)
+    }
+
     pub(crate) async fn enable_semi_sync(&self) -> Result<()> {
-        // The timeout is 31 years.
-        const ENABLE: &str = "set global rpl_semi_sync_master_timeout = 1000000000000,
-            global rpl_semi_sync_master_wait_no_slave = 1,
-            global rpl_semi_sync_master_wait_point = AFTER_SYNC,
+        const ENABLE: &str = "set global rpl_semi_sync_master_wait_point = AFTER_SYNC,
             global rpl_semi_sync_master_enabled = 1";
         // The log that has been sent may still be in TCP's buffers, and commits would queue behind
         // it. The agent sees that nothing has changed, and asks again.
@@ -253,7 +281,8 @@ impl Mariadb {
             }
         }
         let mut session = self.take_session().await?;
-        session.run(&[ENABLE]).await?;
+        session.run(&[FORBID_FALLBACK, ENABLE]).await?;
+        self.process.borrow_mut().requires_semi_sync = true;
         let status = self.read_status(&mut session).await?;
         if status.is_read_only || status.is_locked || status.has_proof() {
             self.idle_sessions.borrow_mut().push(session);

@@ -1,18 +1,13 @@
 //! Warns of privileges that the driver's account lacks. An open session keeps the global
 //! privileges and the role of its login, so only a new one shows what the next login gets.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use tierce_driver_api::Result;
-use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{Instant, sleep};
 
 use crate::session::{Session, quote};
-use crate::settings::Settings;
 
-const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The ledger would cut a warning with a longer list of privileges.
 const MAX_LIST_LENGTH: usize = 100;
 
@@ -64,57 +59,12 @@ fn format_warning(missing: &[&str], account: &str) -> String {
     )
 }
 
-pub(crate) async fn read_warning(settings: &Settings) -> Result<Option<String>> {
-    let mut session = Session::connect(&settings.socket, &settings.user).await?;
+pub(crate) async fn read_warning(session: &mut Session) -> Result<Option<String>> {
     let login = session.run(&["select current_user() account, @@version version"]).await?;
     let grants: Vec<String> =
         session.run(&["show grants"]).await?.0.into_values().flatten().collect();
-    session.close().await;
     let missing = find_missing(&grants, login.text("version"));
     Ok((!missing.is_empty()).then(|| format_warning(&missing, login.text("account"))))
-}
-
-#[derive(Default)]
-struct ScanState {
-    warning: Option<String>,
-    restored_at: Option<Instant>,
-}
-
-#[derive(Default)]
-pub(crate) struct PrivilegeScan {
-    task: Option<JoinHandle<()>>,
-    state: Rc<RefCell<ScanState>>,
-}
-
-impl PrivilegeScan {
-    /// A GRANT that waits for a lost standby locks the accounts. So nothing waits for the scan,
-    /// and it has no timeout, which would pile up blocked sessions.
-    pub(crate) fn start_if_due(&mut self, settings: &Settings) {
-        if self.task.as_ref().is_some_and(|task| !task.is_finished()) {
-            return;
-        }
-        let (settings, state) = (settings.clone(), Rc::clone(&self.state));
-        self.task = Some(spawn_local(async move {
-            // A failure, as at a full server, says nothing about privileges.
-            if let Ok(warning) = Box::pin(read_warning(&settings)).await {
-                let mut state = state.borrow_mut();
-                if state.warning.is_some() && warning.is_none() {
-                    state.restored_at = Some(Instant::now());
-                }
-                state.warning = warning;
-            }
-            sleep(SCAN_INTERVAL).await;
-        }));
-    }
-
-    pub(crate) fn warning(&self) -> Option<String> {
-        self.state.borrow().warning.clone()
-    }
-
-    /// Returns true if the session may lack privileges that the account has regained.
-    pub(crate) fn is_stale(&self, session: &Session) -> bool {
-        self.state.borrow().restored_at.is_some_and(|time| session.opened_at < time)
-    }
 }
 
 #[cfg(test)]

@@ -14,15 +14,28 @@ use tierce_ticket::data::Position;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Mariadb;
-use crate::session::{DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, quote};
+use crate::session::{
+    DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, is_not_listening, quote,
+};
 use crate::settings::{Settings, path_option};
 use crate::status::{Gtid, GtidPosition, ServerStatus};
 use crate::tools::{RemoteServer, run_piped};
+use crate::verify::verify_copy;
 
 pub(crate) const STAGING_SUFFIX: &str = "seeding";
 
 /// A new copy is flushed once, when it is complete.
 const NO_SYNC_OPTIONS: [&str; 2] = ["--debug-no-sync", "--innodb-flush-log-at-trx-commit=0"];
+
+/// The unfinished copy replicates, but must not pass for the standby or acknowledge a commit.
+const STAGING_OPTIONS: &str = "--skip-networking --max-allowed-packet=1G --report-host=(seed) \
+    --skip-rpl-semi-sync-slave-enabled --skip-rpl-semi-sync-master-enabled --event-scheduler=OFF";
+
+const WHOLE_SERVER: &str = "--all-databases --gtid --master-data --routines --events";
+/// `--all-databases` omits `sys`, which belongs to the server's version except for this table.
+const SYS_CONFIG: &str = "sys sys_config";
+const FIND_SYS_CONFIG: &str = "select 1 from information_schema.tables
+    where table_schema = 'sys' and table_name = 'sys_config'";
 
 /// A condition that is true, or overflows if the dump's own session has a limit. A `LIMIT` clause
 /// would not make the dump immune, because the limit also cuts its lists of tables and columns.
@@ -59,12 +72,13 @@ impl RemoteServer<'_> {
         }
     }
 
-    async fn dump_into(&self, target: &Settings) -> Result<()> {
+    /// `selection` has the arguments of `mariadb-dump` that say what it dumps.
+    async fn dump_into(&self, target: &Settings, selection: &str) -> Result<()> {
         // `--compact` omits the dump's header, whose `sql_mode` would turn invalid dates into zero.
         // The options after it restore the statements that it also omits.
-        const DUMP_OPTIONS: &str = "--all-databases --single-transaction --gtid --master-data \
-            --routines --events --dump-history --hex-blob --max-allowed-packet=1G \
-            --default-character-set=utf8mb4 --compact --add-drop-table --add-locks --disable-keys";
+        const DUMP_OPTIONS: &str = "--single-transaction --dump-history --hex-blob \
+            --max-allowed-packet=1G --default-character-set=utf8mb4 \
+            --compact --add-drop-table --add-locks --disable-keys";
         // The load validates nothing, because it must accept whatever the primary has stored.
         const LOAD_SETTINGS: &str = "sql_log_bin = 0, enforce_storage_engine = null, \
             sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', check_constraint_checks = 0, \
@@ -72,15 +86,11 @@ impl RemoteServer<'_> {
             names utf8mb4";
         let (reader, writer) = std::io::pipe()?;
         let mut dump = self.tool("mariadb-dump")?;
-        dump.args(DUMP_OPTIONS.split(' ')).args(["--where", SELECT_LIMIT_GUARD]).stdout(writer);
-        let mut load = Command::new("mariadb");
-        load.args(["--no-defaults", "--binary-mode", "--batch", "--max-allowed-packet=1G"])
-            .args(["--skip-print-query-on-error", "--user", &target.user])
-            .arg("--default-character-set=utf8mb4")
-            .arg(format!("--init-command={SESSION_SETTINGS}, {LOAD_SETTINGS}"))
-            .arg(path_option("socket", &target.socket))
-            .stdin(reader)
-            .stdout(Stdio::null());
+        dump.args(DUMP_OPTIONS.split(' ')).args(["--where", SELECT_LIMIT_GUARD]);
+        dump.args(selection.split(' ')).stdout(writer);
+        let mut load = target.client(&format!("{SESSION_SETTINGS}, {LOAD_SETTINGS}"));
+        // The dump of `SYS_CONFIG` selects no database.
+        load.args(["--binary-mode", "--database=sys"]).stdin(reader).stdout(Stdio::null());
         let pipeline = async {
             let overflow = format!("'{SELECT_LIMIT_GUARD}' (1690)");
             match tokio::join!(run_piped(dump), run_piped(load)) {
@@ -121,6 +131,9 @@ impl Mariadb {
         let source = RemoteServer::new(&peer.address, self.read_credentials().await?)?;
         let options = self.settings.read_options().await?;
         self.settings.check_layout(&options)?;
+        if let Some(problem) = options.filter_problem() {
+            bail!("{problem}");
+        }
         let domain = source.query("select @@global.gtid_domain_id").await?;
         ensure!(
             options.get("gtid_domain_id").unwrap_or("0") == domain.trim(),
@@ -130,12 +143,34 @@ impl Mariadb {
         let problem = source.query(DUMP_PROBLEMS).await?;
         ensure!(problem.is_empty(), "the primary cannot be copied: {}", problem.trim());
         source.check_select_limit().await?;
-        source.check_text().await?;
+        source.check_definitions().await?;
         Ok(source)
     }
 
-    /// Fills a new data directory, with a server that no client can reach.
+    /// Runs `work` with a server that no client can reach, and then stops that server.
+    async fn with_staging_server(
+        &self,
+        staging: &Settings,
+        work: impl AsyncFnOnce(&mut Session) -> Result<()>,
+    ) -> Result<()> {
+        let mut server = staging.server_command();
+        server.args(STAGING_OPTIONS.split(' ')).args(NO_SYNC_OPTIONS);
+        server.arg(path_option("pid-file", &staging.directory.join("seed.pid")));
+        let log_start = self.log_length();
+        let serve = async { run(&mut server).await.map_err(|_| self.start_error(log_start)) };
+        let client = async {
+            let connect = || Session::connect(&staging.socket, &staging.user);
+            let is_up = async || Ok(!connect().await.is_err_and(|error| is_not_listening(&error)));
+            wait_until(Duration::from_mins(10), is_up).await?;
+            Box::pin(work(&mut connect().await?)).await?;
+            self.helper.signal_server(&staging.directory, Signal::SIGTERM).await
+        };
+        tokio::try_join!(serve, client).map(drop)
+    }
+
+    /// Fills a new data directory, and verifies it.
     async fn load_dump(&self, source: &RemoteServer<'_>, directory: &Path) -> Result<()> {
+        let source_options = self.read_source_options(source.address).await?;
         let socket = directory.join("seed.sock");
         let staging = Settings { directory: directory.into(), socket, ..self.settings.clone() };
         let mut install = staging.tool("mariadb-install-db");
@@ -145,34 +180,32 @@ impl Mariadb {
         let version = Box::pin(source.query_while_alive("select @@version")).await?;
         crate::system_tables::record_source_version(directory, &version)?;
 
-        let mut server = staging.server_command();
-        server.args(["--skip-networking", "--max-allowed-packet=1G"]).args(NO_SYNC_OPTIONS);
-        server.arg(path_option("pid-file", &directory.join("seed.pid")));
-        let log_start = self.log_length();
-        let serve = async { run(&mut server).await.map_err(|_| self.start_error(log_start)) };
-        let load = async {
-            let connect = || Session::connect(&staging.socket, &staging.user);
-            wait_until(Duration::from_mins(10), async || Ok(connect().await.is_ok())).await?;
-            let mut session = connect().await?;
+        let load = async |session: &mut Session| {
             let removal = format!("drop table {SENTINEL_TABLE}");
             session.run(&["set sql_log_bin = 0", &removal, "set sql_log_bin = 1"]).await?;
-            Box::pin(source.dump_into(&staging)).await?;
+            Box::pin(source.dump_into(&staging, WHOLE_SERVER)).await?;
             let probe = format!("select 1 from {SENTINEL_TABLE} limit 0");
             let outcome = session.run(&[&probe]).await;
             outcome.context("the dump lacks tables; check the primary's sql_select_limit")?;
-            // Clients have written since the first scan. If such a value is gone again, the log
-            // replaces its row, or the applier stops because it cannot find the row.
-            Box::pin(source.check_text()).await?;
+            if !Box::pin(source.query_while_alive(FIND_SYS_CONFIG)).await?.is_empty() {
+                Box::pin(source.dump_into(&staging, SYS_CONFIG)).await?;
+            }
+            // A definition may have changed between the first scan and the dump.
+            Box::pin(source.check_definitions()).await?;
             // The server hangs if one system variable is assigned straight to the log's state.
             let statements = [
                 "reset slave all",
                 "set @position = @@gtid_slave_pos",
                 "set global gtid_binlog_state = @position",
             ];
-            session.run(&statements).await?;
-            self.helper.signal_server(directory, Signal::SIGTERM).await
+            session.run(&statements).await.map(drop)
         };
-        tokio::try_join!(serve, load)?;
+        Box::pin(self.with_staging_server(&staging, load)).await?;
+        // The log may refer to accounts and plugins, which only a new start loads.
+        let verify = async |session: &mut Session| {
+            verify_copy(source, &source_options, &staging, session).await
+        };
+        Box::pin(self.with_staging_server(&staging, verify)).await?;
         Ok(sync_tree(directory)?)
     }
 

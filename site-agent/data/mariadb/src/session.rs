@@ -40,6 +40,9 @@ pub(crate) const DUMP_PROBLEMS: &str = "select
     union select concat('a dump omits sys.', table_name, '; move it to another database')
         from information_schema.tables where table_schema = 'sys'
         and table_type not in ('VIEW', 'TEMPORARY') and table_name <> 'sys_config'
+    union select concat('a dump omits sys.', table_name, '; move it to another database')
+        from information_schema.views where table_schema = 'sys'
+        and definer <> 'mariadb.sys@localhost'
     union select concat('a dump rounds FLOAT to six digits; make ', table_schema, '.',
         table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
         join information_schema.tables using (table_schema, table_name)
@@ -263,7 +266,9 @@ impl Session {
             "show global status like 'Binlog_snapshot_%'",
         ];
         let mut cache = self.row_cache.borrow().clone();
+        let earlier = self.run(&["select @@gtid_binlog_pos earlier_logged"]).await?;
         let Connections { all, own: mut columns, mut foreign } = self.read_connections().await?;
+        columns.0.extend(earlier.0);
         columns.0.extend(self.run(&queries).await?.0);
         columns.pivot_variables();
         match self.run(&["select identity, timeline, began, server, proof from tierce.copy"]).await
@@ -275,7 +280,8 @@ impl Session {
             "select @@global.server_id own_id, @@version version,
                 @@rpl_semi_sync_master_enabled semi_sync,
                 @@rpl_semi_sync_master_wait_no_slave and @@rpl_semi_sync_master_timeout >= 1e12
-                    and @@rpl_semi_sync_master_wait_point = 'AFTER_SYNC' always_waits",
+                    has_no_fallback,
+                @@rpl_semi_sync_master_wait_point = 'AFTER_SYNC' waits_after_sync",
             "show global status like 'Rpl_semi_sync_%'",
             "show global status like 'Threads_connected'",
             "show slave hosts",

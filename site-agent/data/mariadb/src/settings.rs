@@ -76,6 +76,18 @@ impl Settings {
         server
     }
 
+    /// The client program, for the local server. It runs `init_command` first.
+    pub(crate) fn client(&self, init_command: &str) -> Command {
+        let mut client = Command::new("mariadb");
+        client
+            .args(["--no-defaults", "--batch", "--max-allowed-packet=1G"])
+            .args(["--skip-print-query-on-error", "--user", &self.user])
+            .arg("--default-character-set=utf8mb4")
+            .arg(format!("--init-command={init_command}"))
+            .arg(path_option("socket", &self.socket));
+        client
+    }
+
     /// The options that the next start reads.
     pub(crate) async fn read_options(&self) -> Result<Options> {
         Ok(Options::parse(&run(self.program("my_print_defaults").arg("--mysqld")).await?))

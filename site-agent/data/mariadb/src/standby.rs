@@ -12,7 +12,7 @@ use crate::primary::DISABLE_SEMI_SYNC;
 use crate::session::{Session, quote};
 use crate::settings::{Options, split_address};
 use crate::status::{FILTER_PROBLEM, GtidPosition, RelayLogScan, SKIPPED_EVENTS_PROBLEM};
-use crate::tools::{run_piped, tool_with_options};
+use crate::tools::{RemoteServer, run_piped, tool_with_options};
 
 /// What happens to a standby's clients when its applier makes no progress, as behind their locks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Mariadb {
         let last_offset = if position.timeline == 0 {
             0
         } else if source.is_applying && source.uses_gtid {
-            source.received_offset
+            source.received.offset()
         } else {
             let is_log_newer = status.logged.offset() > status.applied.offset();
             let newest = if is_log_newer { status.logged } else { status.applied };
@@ -148,9 +148,9 @@ impl Mariadb {
         Ok(())
     }
 
-    /// The connection is named after the upstream copy.
-    pub(crate) async fn start_following(&self, session: &mut Session, peer: &Peer) -> Result<()> {
-        let (host, port) = split_address(&peer.address)?;
+    /// Returns the options of `CHANGE MASTER` for the copy at `address`.
+    pub(crate) async fn read_source_options(&self, address: &str) -> Result<String> {
+        let (host, port) = split_address(address)?;
         let extra = self.spec.param("master-options").map_or(String::new(), |o| format!(", {o}"));
         ensure!(
             !extra.to_ascii_lowercase().contains("master_delay"),
@@ -161,6 +161,17 @@ impl Mariadb {
             "remove the lists of ids from params.master-options: filters lose writes"
         );
         let login = self.read_login().await?;
+        // A syntax error quotes the rest of the statement, so the password comes first.
+        Ok(format!(
+            "{login}, master_host = {}, master_port = {port}, master_use_gtid = slave_pos,
+            master_connect_retry = 1, master_heartbeat_period = 1{extra}",
+            quote(host)
+        ))
+    }
+
+    /// The connection is named after the upstream copy.
+    pub(crate) async fn start_following(&self, session: &mut Session, peer: &Peer) -> Result<()> {
+        let source_options = self.read_source_options(&peer.address).await?;
         self.stop_following(session, ReaderPolicy::Wait).await?;
         let status = self.read_status(session).await?;
         ensure!(!status.was_filtered, SKIPPED_EVENTS_PROBLEM);
@@ -171,9 +182,13 @@ impl Mariadb {
         ensure!(!status.has_filter, FILTER_PROBLEM);
         status.ensure_unfiltered()?;
         ensure!(!status.has_errant_domain(), "it must be reseeded: it has writes of its own");
+        if status.logged.0.len() > 1 {
+            let primary = RemoteServer::new(&peer.address, self.read_credentials().await?)?;
+            Box::pin(primary.check_domains(&status.logged)).await?;
+        }
         let is_log_newer = status.logged.offset() > status.applied.offset();
         let newest = if is_log_newer { "@@gtid_binlog_pos" } else { "@@gtid_slave_pos" };
-        let (name, host) = (quote(peer.name.as_str()), quote(host));
+        let name = quote(peer.name.as_str());
         let statements = [
             DISABLE_SEMI_SYNC,
             // This is in no file, so a restored backup acknowledges nothing (O4). In a file, it
@@ -182,12 +197,7 @@ impl Mariadb {
             "set global rpl_semi_sync_slave_kill_conn_timeout = 1",
             &format!("set @position = {newest}"),
             "set global gtid_slave_pos = @position",
-            // A syntax error quotes the rest of the statement, so the password comes first.
-            &format!(
-                "change master {name} to {login}, master_host = {host}, master_port = {port},
-                master_use_gtid = slave_pos, master_connect_retry = 1,
-                master_heartbeat_period = 1{extra}"
-            ),
+            &format!("change master {name} to {source_options}"),
         ];
         session.run(&statements).await?;
         self.sync_info_files().await?;

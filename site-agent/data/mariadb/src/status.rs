@@ -98,7 +98,7 @@ impl GtidPosition {
         self.0.get(&domain).copied().unwrap_or_default()
     }
 
-    fn contains(&self, gtid: Gtid) -> bool {
+    pub(crate) fn contains(&self, gtid: Gtid) -> bool {
         gtid.sequence <= self.last_in(gtid.domain).sequence
     }
 
@@ -252,7 +252,8 @@ pub(crate) struct ReplicationSource {
     pub uses_gtid: bool,
     /// `MASTER_DELAY` is set.
     pub is_delayed: bool,
-    pub received_offset: u64,
+    /// Where the connection has started, advanced by all that it has received since.
+    pub received: GtidPosition,
     /// The primary cannot send its log from this standby's position.
     pub is_rejected: bool,
     /// The reason is that the primary no longer has that part.
@@ -277,7 +278,7 @@ impl ReplicationSource {
                 && columns.text("Rpl_semi_sync_slave_status") == "ON",
             uses_gtid: columns.text("Using_Gtid") != "No",
             is_delayed: !matches!(columns.text("SQL_Delay"), "" | "0"),
-            received_offset: GtidPosition::parse(columns.text("Gtid_IO_Pos"))?.offset(),
+            received: GtidPosition::parse(columns.text("Gtid_IO_Pos"))?,
             is_rejected,
             needs_purged_log: is_rejected && errors[1].contains("Could not find GTID state"),
             error: errors.iter().find_map(|text| text.lines().next()).unwrap_or("").to_owned(),
@@ -290,6 +291,8 @@ pub(crate) struct SemiSyncStatus {
     pub is_enabled: bool,
     /// Commits wait for an acknowledgement without a time limit.
     always_waits: bool,
+    /// The same, except that a commit may be visible while it waits.
+    pub delays_commits: bool,
     client_count: u64,
     fallback_count: u64,
     unacknowledged_count: u64,
@@ -306,6 +309,8 @@ pub(crate) struct ServerStatus {
     pub log_basename: PathBuf,
     /// A transaction enters this before it is on disk, and before its changes are visible.
     pub logged: GtidPosition,
+    /// The same, but not newer than `source`.
+    pub earlier_logged: GtidPosition,
     pub applied: GtidPosition,
     committing_count: u64,
     /// The table has lost its row or has an old one, so the values come from `CopyRowCache`.
@@ -314,6 +319,8 @@ pub(crate) struct ServerStatus {
     timeline: u32,
     /// The offset of the timeline's first transaction.
     timeline_start: u64,
+    /// The server that has begun the timeline, once there has been a promotion.
+    pub timeline_server_id: Option<u32>,
     /// This server has begun the timeline.
     pub owns_timeline: bool,
     pub committed_proof: String,
@@ -350,6 +357,8 @@ impl ServerStatus {
         );
         let source_count = columns.all("Connection_name").len();
         let filters = ["filter", "Binlog_Do_DB", "Binlog_Ignore_DB"];
+        let delays_commits =
+            columns.flag("has_no_fallback")? && columns.text("Rpl_semi_sync_master_status") == "ON";
         Ok(Self {
             version: columns.text("version").to_owned(),
             is_read_only: columns.flag("read_only")?,
@@ -357,12 +366,14 @@ impl ServerStatus {
             domain: columns.number("domain")?,
             log_basename: columns.text("log").into(),
             logged: GtidPosition::parse(columns.text("logged"))?,
+            earlier_logged: GtidPosition::parse(columns.text("earlier_logged"))?,
             applied: GtidPosition::parse(columns.text("applied"))?,
             committing_count: columns.number("committing")?,
             is_row_outdated: false,
             identity: identity.to_owned(),
             timeline: columns.number("timeline")?,
             timeline_start: columns.number("began")?,
+            timeline_server_id: columns.number("server").ok(),
             owns_timeline: columns.text("server") == columns.text("own_id"),
             committed_proof: columns.text("proof").to_owned(),
             is_locked: columns.flag("locked")?,
@@ -373,8 +384,8 @@ impl ServerStatus {
                 >= columns.number::<u64>("max_connections")?,
             semi_sync: SemiSyncStatus {
                 is_enabled: columns.flag("semi_sync")?,
-                always_waits: columns.flag("always_waits")?
-                    && columns.text("Rpl_semi_sync_master_status") == "ON",
+                always_waits: delays_commits && columns.flag("waits_after_sync")?,
+                delays_commits,
                 client_count: columns.number("Rpl_semi_sync_master_clients")?,
                 fallback_count: columns.number("Rpl_semi_sync_master_no_times")?,
                 unacknowledged_count: columns.number("Rpl_semi_sync_master_no_tx")?,
@@ -534,7 +545,7 @@ impl ServerStatus {
             if let Some(source) = &self.source {
                 observation.upstream = source.name.parse().or_else(|_| "set-by-hand".parse()).ok();
                 // The standby acknowledges a transaction before it applies it.
-                observation.written_offset = source.received_offset;
+                observation.written_offset = source.received.offset();
                 // A standby may take over only once it has applied the offset at which it became
                 // synchronous. A delay would put that off, so `follow` must run and remove it.
                 observation.streaming = source.is_streaming && !source.is_delayed;

@@ -12,7 +12,8 @@ use crate::status::{
 /// A synchronous primary. `record` and `created` stand for the files, and `|` separates rows.
 const PRIMARY: &str = "read_only=0;own_id=1;domain=0;logged=0-1-50;applied=0-2-9;committing=0;\
     identity=ab-cd;timeline=3;began=10;server=1;proof=3-10-0-0;locked=0;Threads_connected=3;\
-    max_connections=9;semi_sync=1;always_waits=1;Rpl_semi_sync_master_status=ON;\
+    max_connections=9;semi_sync=1;has_no_fallback=1;waits_after_sync=1;\
+    Rpl_semi_sync_master_status=ON;\
     Rpl_semi_sync_master_clients=1;Rpl_semi_sync_master_no_times=0;Rpl_semi_sync_master_no_tx=0;\
     Host=rome;caught_up=1;record=7 0 false;created=7";
 const STANDBY: &str = "read_only=1;own_id=2;semi_sync=0;applied=0-1-49;Connection_name=rome;\
@@ -77,7 +78,8 @@ fn standby_is_synchronous_only_with_a_current_proof() {
         ("Rpl_semi_sync_master_no_tx=1", "rome, unproven", Some(0)),
         ("Rpl_semi_sync_master_no_times=1", "rome, unproven", Some(0)),
         ("Rpl_semi_sync_master_clients=2", "rome, unproven", Some(0)),
-        ("always_waits=0", "rome, unproven", Some(0)),
+        ("has_no_fallback=0", "rome, unproven", Some(0)),
+        ("waits_after_sync=0", "rome, unproven", Some(0)),
         ("created=8", "rome, unproven", None),
         ("record=7 20 false", "rome, unproven", Some(0)),
         ("overdue=77", "rome", None),
@@ -115,6 +117,22 @@ fn foreign_connection_is_not_the_source() {
         assert!(!status.has_errant_applier(), "{row}");
         status.owns_timeline = false;
         assert_eq!(status.has_errant_applier(), is_foreign, "{row}");
+    }
+}
+
+#[test]
+fn removed_foreign_connection_shows_in_the_log() {
+    for (case, changes, is_foreign) in [
+        ("unknown domain", "earlier_logged=0-1-50,7-9-3", true),
+        ("ahead of the primary's feed", "earlier_logged=7-9-3;Gtid_IO_Pos=7-9-2", true),
+        ("main domain", "earlier_logged=0-9-61;Slave_SQL_Running=No", true),
+        ("the primary's feed", "earlier_logged=7-9-3;Gtid_IO_Pos=7-9-3", false),
+        ("reset primary", "earlier_logged=0-1-50;Gtid_IO_Pos=0-1-1", false),
+        ("restarted", "earlier_logged=7-9-3;Gtid_IO_Pos=;Slave_SQL_Running=No", false),
+        ("applies its relay log", "earlier_logged=7-9-3;Gtid_IO_Pos=;Using_Gtid=No", false),
+    ] {
+        let status = ServerStatus::parse(&parse_columns(&format!("{PRIMARY};{STANDBY};{changes}")));
+        assert_eq!(status.unwrap().has_foreign_transactions(), is_foreign, "{case}");
     }
 }
 

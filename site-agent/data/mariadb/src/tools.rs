@@ -11,6 +11,7 @@ use crate::settings::split_address;
 
 /// Another copy's server. MariaDB's own tools reach it, and honour all options in the credentials.
 pub(crate) struct RemoteServer<'a> {
+    pub address: &'a str,
     host: &'a str,
     port: u16,
     credentials: String,
@@ -19,7 +20,7 @@ pub(crate) struct RemoteServer<'a> {
 impl<'a> RemoteServer<'a> {
     pub(crate) fn new(address: &'a str, credentials: String) -> Result<Self> {
         let (host, port) = split_address(address)?;
-        Ok(Self { host, port, credentials })
+        Ok(Self { address, host, port, credentials })
     }
 
     pub(crate) fn tool(&self, name: &str) -> Result<Command> {

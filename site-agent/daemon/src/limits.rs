@@ -207,6 +207,8 @@ pub(crate) const START_CLAIM_TIMEOUT: Duration =
 pub(crate) const SHARED_SERVICE_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a start waits for a new agent's first search for such services.
 pub(crate) const SHARED_SERVICE_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long that search leaves out an OCF agent that has given no metadata.
+pub(crate) const METADATA_RETRY_DELAY: Duration = Duration::from_mins(1);
 /// How long a reload waits for the certificate's files. Renewals go on meanwhile.
 pub const CERTIFICATE_RELOAD_WAIT: Duration = Duration::from_secs(1);
 

@@ -5,8 +5,10 @@
 //! together do not block each other, and of two that part, the older one still starts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use tierce_api::finding::Finding;
+use tierce_cib::agents::InstalledAgents;
 use tierce_cib::duplicates::{ResourceDefinition, agents_to_identify, identify_service};
 use tierce_cluster::identify_agents;
 use tierce_cluster::observation::definitions::DefinitionsByTicket;
@@ -15,6 +17,8 @@ use tierce_executor::Executor;
 use tierce_remedy::remedy;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{FreeReason, Ownership, Registry};
+
+use crate::limits::METADATA_RETRY_DELAY;
 
 /// A unit or an OCF resource that this site has under different tickets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,9 +87,31 @@ pub(crate) fn find_remote_grant<'a>(
     (site != local_site).then_some((site, ticket.last_term))
 }
 
-/// Searches the resources of `agent.toml` and of the site's CIB. Waits for a stalled disk.
+/// Keeps a repeated search from running an agent each time. The executor caches only successes.
+pub(crate) struct AgentIdentifier {
+    executor: Executor,
+    retry_at_by_agent: BTreeMap<String, Instant>,
+}
+
+impl AgentIdentifier {
+    pub(crate) fn new(executor: Executor) -> Self {
+        Self { executor, retry_at_by_agent: BTreeMap::new() }
+    }
+
+    async fn identify(&mut self, mut agents: BTreeSet<String>) -> InstalledAgents {
+        self.retry_at_by_agent.retain(|_, retry_at| Instant::now() < *retry_at);
+        agents.retain(|agent| !self.retry_at_by_agent.contains_key(agent));
+        let installed = Box::pin(identify_agents(&self.executor, agents.clone())).await;
+        agents.retain(|a| a.starts_with("ocf:") && !installed.parameters_by_agent.contains_key(a));
+        let retry_at = Instant::now() + METADATA_RETRY_DELAY;
+        self.retry_at_by_agent.extend(agents.into_iter().map(|agent| (agent, retry_at)));
+        installed
+    }
+}
+
+/// Searches the resources of `agent.toml` and of the site's CIB. Blocks on the file system.
 pub(crate) async fn find_shared_services(
-    executor: &Executor,
+    identifier: &mut AgentIdentifier,
     config: &Config,
     cluster: &DefinitionsByTicket,
 ) -> Vec<SharedService> {
@@ -106,7 +132,7 @@ pub(crate) async fn find_shared_services(
     if tickets.iter().all(|names| Some(names) == tickets.first()) {
         return Vec::new();
     }
-    let installed = Box::pin(identify_agents(executor, agents_to_identify(&[], &resources))).await;
+    let installed = identifier.identify(agents_to_identify(&[], &resources)).await;
     let mut members_by_service: BTreeMap<_, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
     for (resource, tickets) in resources.iter().zip(tickets) {
         if let Some(service) = identify_service(resource, &installed) {
@@ -126,6 +152,8 @@ pub(crate) async fn find_shared_services(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
     use std::path::Path;
 
     use tierce_cib::xml::Document;
@@ -147,7 +175,25 @@ mod tests {
         ));
         let config = Config::parse(crate::VALID_TEST_CONFIG, Path::new("/x.toml")).unwrap();
         let cluster = resource_definitions_by_ticket(&doc.unwrap());
-        find_shared_services(&Executor::new(settings).unwrap(), &config, &cluster).await
+        let mut identifier = AgentIdentifier::new(Executor::new(settings).unwrap());
+        find_shared_services(&mut identifier, &config, &cluster).await
+    }
+
+    #[tokio::test]
+    async fn agent_without_metadata_is_not_run_at_each_search() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, calls) = (dir.path().to_owned(), dir.path().join("calls"));
+        let script = root.join("resource.d/test/job");
+        fs::create_dir_all(script.parent().unwrap()).unwrap();
+        fs::write(&script, format!("#!/bin/sh\necho $1 >>{}\nexit 3\n", calls.display())).unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+        let settings =
+            Settings { agent_state_dir: root.clone(), ocf_root: root, ..Settings::new("n1") };
+        let mut identifier = AgentIdentifier::new(Executor::new(settings).unwrap());
+        for _ in 0..2 {
+            identifier.identify(["ocf:test:job".to_owned()].into()).await;
+        }
+        assert_eq!(fs::read_to_string(calls).unwrap(), "meta-data\n");
     }
 
     #[tokio::test]

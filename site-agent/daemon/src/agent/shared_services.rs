@@ -6,6 +6,8 @@ use tierce_api::control::ResourceState;
 use tierce_executor::Executor;
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::registry::Ticket;
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::Agent;
@@ -15,13 +17,14 @@ use crate::limits::{
 };
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 use crate::shared::AgentContext;
-use crate::shared_services::{find_remote_grant, find_shared_services};
+use crate::shared_services::{AgentIdentifier, find_remote_grant, find_shared_services};
 
 /// Searches once a second, because a package can add an alias at any time. Starts use the last
 /// result, so they wait for no disk.
 pub(super) async fn monitor_shared_services(shared: Arc<AgentContext>) {
     // The runner has created an executor with the same settings, so this does not fail.
     let Ok(executor) = Executor::new(executor_settings(&shared.config())) else { return };
+    let mut identifier = AgentIdentifier::new(executor);
     let mut retry_delay = TICKET_CHANGE_BATCH_DELAY;
     loop {
         let mut cluster_resources = Arc::default();
@@ -35,7 +38,14 @@ pub(super) async fn monitor_shared_services(shared: Arc<AgentContext>) {
             }
             cluster_resources = view.cluster_resources;
         }
-        let services = find_shared_services(&executor, &shared.config(), &cluster_resources).await;
+        // This thread passes on lease renewals, so it must not read files or sort all resources.
+        let (config, runtime) = (shared.config(), Handle::current());
+        let search = spawn_blocking(move || {
+            let search = find_shared_services(&mut identifier, &config, &cluster_resources);
+            (runtime.block_on(search), identifier)
+        });
+        let Ok((services, returned)) = search.await else { return };
+        identifier = returned;
         shared.state().shared_services = Some(services.into());
         sleep(HOUSEKEEPING_INTERVAL).await;
     }

@@ -47,8 +47,11 @@ pub trait Driver {
     where
         Self: Sized;
 
-    /// Reads the store's state, and changes nothing. An error means "unknown". A server that
-    /// refuses the driver is busy, which is not an error (O1). The worker detects a stuck store.
+    /// Reads the store's state. An error means "unknown". A server that refuses the driver is busy,
+    /// which is not an error (O1). The worker detects a stuck store.
+    ///
+    /// It runs alongside other actions. Its only permitted change is to restore the wait for a
+    /// standby that `synchronize` has set, and it must then report the state before that repair.
     async fn observe(&self) -> Result<StoreObservation>;
 
     /// Returns true if the server runs but cannot admit a client, although a kept connection may

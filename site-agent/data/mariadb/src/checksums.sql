@@ -4,7 +4,7 @@
 -- CHECKSUM TABLE would depend on the row format and on the server's version. Sequences and most
 -- tables in `mysql` have no snapshot.
 begin not atomic
-  declare checksum_query longtext;
+  declare checksum_query longtext charset utf8mb4;
   set transaction isolation level repeatable read;
   start transaction read only, with consistent snapshot;
   -- Only the snapshot's own session sees its position in these variables.
@@ -13,17 +13,20 @@ begin not atomic
     max(if(variable_name = 'binlog_snapshot_position', variable_value, null)))
   from information_schema.session_status;
   for t in (
-    select table_schema db, table_name tab, table_type = 'SYSTEM VERSIONED' is_versioned
+    select table_schema db, table_name tab, table_type = 'SYSTEM VERSIONED' is_versioned,
+      concat('`', replace(table_schema, '`', '``'), '`.`', replace(table_name, '`', '``'), '`')
+        quoted_name
     from information_schema.tables
     where engine = 'InnoDB' and table_type <> 'SEQUENCE' and table_schema <> binary 'mysql'
   ) do
     select concat(
       'select ', quote(concat(t.db, '.', t.tab)), ', concat(count(*), '' '', ',
+      -- A current row becomes history if the two servers disagree on the last time stamp.
+      if(t.is_versioned, concat('(select count(*) from ', t.quoted_name, '), '' '', '), ''),
       'ifnull(sum(cast(conv(left(md5(concat_ws('','', '''', ',
       group_concat(crc order by ordinal_position), ')), 15), 16, 10) as unsigned)), 0)), ',
       group_concat(quote(column_name), ', sum(', crc, ')' order by ordinal_position),
-      ' from `', replace(t.db, '`', '``'), '`.`', replace(t.tab, '`', '``'), '`',
-      if(t.is_versioned, ' for system_time all', ''))
+      ' from ', t.quoted_name, if(t.is_versioned, ' for system_time all', ''))
     into checksum_query
     from (
       select column_name, ordinal_position, concat('ifnull(crc32(', case

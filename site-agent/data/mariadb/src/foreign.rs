@@ -15,7 +15,7 @@ use crate::status::{Columns, GtidPosition, ServerStatus};
 use crate::tools::RemoteServer;
 
 /// The account that the set-up creates. It identifies a connection to a copy that was removed.
-const REPLICATION_USER: &str = "tierce";
+pub(crate) const REPLICATION_USER: &str = "tierce";
 /// The longest `MASTER_DELAY`, 68 years. A disabled connection has this minus the operator's delay.
 /// That outlasts a restart, makes `START SLAVE` harmless, and keeps the operator's value.
 const MAX_DELAY_SECS: u32 = 2_147_483_647;

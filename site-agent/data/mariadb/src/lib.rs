@@ -363,9 +363,11 @@ impl Driver for Mariadb {
                     engine_scan::read_warning,
                 );
             }
-            // A failed write must not prevent the repairs below.
-            let saved =
-                self.save_row_cache().await.and(self.record_domains(session, &status).await);
+            // A failure here must not prevent the repairs below.
+            let outcome = primary::end_blocking_seeds(session)
+                .await
+                .and(self.save_row_cache().await)
+                .and(self.record_domains(session, &status).await);
             // After a restart, acknowledged commits may be only in the relay log. The copy cannot
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
@@ -392,7 +394,7 @@ impl Driver for Mariadb {
             if !status.is_read_only && !status.semi_sync.is_enabled {
                 self.renumber_reset_log(session, &status).await?;
             }
-            saved
+            outcome
         })
         .await
     }

@@ -10,6 +10,7 @@ use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, Result, Urgency, ensure};
 use tokio::time::timeout;
 
+use crate::foreign::REPLICATION_USER;
 use crate::session::{AWAITS_STANDBY, DRIVER_USER, Session, WRITES_COMMIT, quote};
 use crate::setup::CREATE_COPY_TABLE;
 use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
@@ -40,6 +41,25 @@ async fn acquire_lock(session: &mut Session) -> Result<()> {
         session.kill_sessions(&intruders).await?;
     }
     Ok(())
+}
+
+/// A seed's snapshot holds metadata locks. If DDL waits for one, the table's other clients queue
+/// behind it. The server does not show who holds a lock, so each long wait ends the seed.
+///
+/// The primary does this, because the replication account cannot see other sessions, and because
+/// the session of a lost standby keeps its locks for hours.
+pub(crate) async fn end_blocking_seeds(session: &mut Session) -> Result<()> {
+    let account = quote(REPLICATION_USER);
+    let blocked =
+        format!("user <> {account} and state = 'Waiting for table metadata lock' and time >= 3");
+    if session.find_sessions(&blocked).await?.is_empty() {
+        return Ok(());
+    }
+    let seeds = format!(
+        "user = {account} and user <> {DRIVER_USER} and not ({LOG_SENDERS}) and {}",
+        is_not_committing()
+    );
+    session.kill_sessions(&seeds).await.map(drop)
 }
 
 /// Takes the text of `PROMOTED_FILE`. An incomplete one may mean any process.

@@ -9,7 +9,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tierce_driver_api::helper::FileChange::{CreateDir, CreateFile, Remove, Rename};
 use tierce_driver_api::tools::{run, sibling, timestamp, wait_until};
-use tierce_driver_api::{Context as _, Driver as _, Peer, Result, SavedData, bail, ensure};
+use tierce_driver_api::{
+    Context as _, Driver as _, Error, Peer, Result, SavedData, anyhow, bail, ensure,
+};
 use tierce_ticket::data::Position;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -44,11 +46,21 @@ const SELECT_LIMIT_GUARD: &str = "~0 + (@@sql_select_limit <> ~0)";
 /// this table back, which a server reads only at its start.
 const SENTINEL_TABLE: &str = "mysql.time_zone_leap_second";
 
+/// The tools report only a lost connection if the primary has ended their session.
+fn explain_lost_session(error: Error) -> Error {
+    let signs = ["Lost connection", "has gone away", "was killed"];
+    if signs.iter().any(|sign| error.to_string().contains(sign)) {
+        anyhow!("{error}; the primary ends a seed if a statement waits for a metadata lock")
+    } else {
+        error
+    }
+}
+
 impl RemoteServer<'_> {
     /// Each query is watched by itself, because the polls can miss a long series of short sessions.
     pub(crate) async fn query_while_alive(&self, query: &str) -> Result<String> {
         tokio::select! {
-            outcome = Box::pin(self.query(query)) => outcome,
+            outcome = Box::pin(self.query(query)) => outcome.map_err(explain_lost_session),
             () = Box::pin(self.wait_for_lost_dump()) => bail!("the primary does not answer"),
         }
     }
@@ -76,8 +88,9 @@ impl RemoteServer<'_> {
     async fn dump_into(&self, target: &Settings, selection: &str) -> Result<()> {
         // `--compact` omits the dump's header, whose `sql_mode` would turn invalid dates into zero.
         // The options after it restore the statements that it also omits.
-        const DUMP_OPTIONS: &str = "--single-transaction --dump-history --hex-blob \
-            --max-allowed-packet=1G --default-character-set=utf8mb4 \
+        // Since 11.5, a current row ends in 2106, and one that ends in 2038 would load as history.
+        const DUMP_OPTIONS: &str = "--single-transaction --dump-history --loose-update-history \
+            --hex-blob --max-allowed-packet=1G --default-character-set=utf8mb4 \
             --compact --add-drop-table --add-locks --disable-keys";
         // The load validates nothing, because it must accept whatever the primary has stored.
         const LOAD_SETTINGS: &str = "sql_log_bin = 0, enforce_storage_engine = null, \
@@ -97,8 +110,8 @@ impl RemoteServer<'_> {
                 (Err(dump), _) if dump.to_string().contains(&overflow) => {
                     bail!("the dump has inherited a sql_select_limit; remove it at the primary")
                 }
-                (Err(dump), Err(load)) => bail!("{load}; {dump}"),
-                (dump, load) => dump.and(load).map(drop),
+                (Err(dump), Err(load)) => bail!("{load}; {}", explain_lost_session(dump)),
+                (dump, load) => dump.map_err(explain_lost_session).and(load).map(drop),
             }
         };
         tokio::select! {

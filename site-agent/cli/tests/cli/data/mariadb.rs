@@ -233,12 +233,26 @@ fn delayed_standby_takes_over_without_loss() {
     assert_eq!(scenario.count_lost_writes(ROME), 0);
 }
 
+/// A session of the replication account stands for a long seed.
+fn assert_seed_yields_its_locks(scenario: &ReplicationScenario) {
+    let seed = "setsid mariadb --defaults-file=$DATA.credentials --socket $DATA.sock \
+        -e 'begin; select count(*) from app.t; do sleep(600)' </dev/null >/dev/null 2>&1 &";
+    scenario.run_shell(PARIS, seed).unwrap();
+    scenario.wait_until(PARIS, "the seed has its lock", || {
+        scenario.run_database_statement(PARIS, "show processlist").contains("(600)").then_some(())
+    });
+    scenario.run_database_statement(PARIS, "alter table app.t wait 15 comment 'changed'");
+}
+
 /// Commits do not wait during `RESET MASTER`, so the standby must not take over afterwards.
 #[test]
 #[ignore = "two seeds"]
 fn primary_survives_log_reset() {
     let Some(scenario) = ReplicationScenario::start("mariadb", "max-loss = \"0\"") else { return };
     scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    assert_seed_yields_its_locks(&scenario);
+    // The server's default character set, latin1, cannot hold these names.
+    scenario.run_database_statement(PARIS, "set names utf8mb4; create table app.注文 (名 int)");
     scenario.run_database_statement(PARIS, "create table app.f (x float); reset master");
     scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
     scenario.wait_until(PARIS, "the log is renumbered", || {

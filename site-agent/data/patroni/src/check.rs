@@ -1,6 +1,7 @@
 //! Finds what a running server has, although it cannot work under Patroni.
 
 use tierce_driver_api::Result;
+use tierce_postgresql::conf_errors;
 use tierce_postgresql::session::{Session, quote_literal};
 use tierce_ticket::data::{StoreWarnings, WarningKind};
 
@@ -38,7 +39,11 @@ pub(crate) async fn find_problems(
     ] {
         problems.insert(kind, session.value(sql).await?);
     }
-    problems.extend(session.find_hba_error().await.map(|text| (WarningKind::Promotion, text)));
     problems.retain(|_, text| !text.is_empty());
+    let obstacle = conf_errors::find_error(session).await?.or(session.find_hba_error().await);
+    problems.extend(obstacle.map(|text| (WarningKind::Promotion, text)));
+    if let Some(text) = conf_errors::find_disabled_line(session).await? {
+        problems.entry(WarningKind::Other).or_insert(text);
+    }
     Ok(problems)
 }

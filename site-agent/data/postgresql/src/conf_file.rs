@@ -113,11 +113,14 @@ impl Configuration {
 
     fn include(&mut self, file: &Path, depth: usize) -> Result<()> {
         ensure!(depth <= MAX_INCLUDE_DEPTH, "{} includes itself", file.display());
+        // `conf_errors` reports that, and a failover must get as far as its repair.
+        if depth > 0 && fs::File::open(file).is_err() {
+            return Ok(());
+        }
         let text = read_or_empty(file)?;
         for (name, value) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
             let path = file.with_file_name(&value);
             match name.as_str() {
-                "include_if_exists" if fs::File::open(&path).is_err() => {}
                 "include" | "include_if_exists" => self.include(&path, depth + 1)?,
                 "include_dir" => {
                     for stem in list_stems(&path, ".conf")?.iter().filter(|s| !s.starts_with('.')) {

@@ -6,6 +6,7 @@ mod admission;
 pub mod archive;
 mod check;
 mod closed;
+pub mod conf_errors;
 mod conf_file;
 pub mod control;
 pub mod fallback;

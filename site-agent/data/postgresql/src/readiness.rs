@@ -21,13 +21,8 @@ use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
 use crate::session::{LoginRejected, Session};
 use crate::upstream::parse_conninfo;
-use crate::{Postgresql, rejoin};
+use crate::{Postgresql, conf_errors, rejoin};
 
-/// With such an error in a file, the server ignores each reload.
-const FIND_SETTINGS_ERROR: &str = "select min(sourcefile || ', line ' || sourceline)
-        || ' has an error, so the server can neither start nor change its role'
-    from pg_file_settings
-    where error is not null and (name is null or current_setting(name, true) is null)";
 /// Changes with each reload, and with each change or expiry of a role that may replicate.
 const ACCESS_FINGERPRINT: &str = "select pg_conf_load_time() || ' ' || sum(hashtext(account::text))
         || ' ' || count(*) filter (where rolvaliduntil < now())
@@ -114,14 +109,13 @@ impl Postgresql {
             remote = self.find_remote_login_error(check.peers.iter()).await;
             self.login_check.replace((local.is_none() && remote.is_none()).then_some(check));
         }
-        let settings: String = session.value(FIND_SETTINGS_ERROR).await?;
+        let settings_error = conf_errors::find_error(session).await?;
         let is_locked =
             session.query_bool("current_setting('allow_alter_system', true) = 'off'").await?;
         let hba_error = session.find_hba_error().await;
         let directory = self.server.directory.clone();
         let mode_problem = blocking(move || Ok(find_mode_problem(&directory))).await?;
-        let obstacle = Some(settings)
-            .filter(|text| !text.is_empty())
+        let obstacle = settings_error
             .or(local)
             .or(hba_error)
             .or(mode_problem)
@@ -136,7 +130,8 @@ impl Postgresql {
         // Only the primary can repair that, and a standby would repeat its warning.
         let rewind =
             if status.is_standby { None } else { self.find_rewind_problem(session).await? };
-        let other = remote.or(layout).or(latent).or(rewind).or(scan_failure);
+        let disabled_line = conf_errors::find_disabled_line(session).await?;
+        let other = remote.or(disabled_line).or(layout).or(latent).or(rewind).or(scan_failure);
         self.set_warning(WarningKind::Other, other);
         Ok(())
     }

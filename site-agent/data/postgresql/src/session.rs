@@ -95,6 +95,21 @@ impl Session {
         kind: SessionKind,
         database: &str,
     ) -> Result<Self> {
+        let options = format!("{} {SUPERUSER_OPTIONS}", session_options(server));
+        Self::log_in(server, kind, database, &options).await
+    }
+
+    /// The search path is then unsafe, so qualify each name, and use no operator.
+    pub(crate) async fn connect_without_options(server: &LocalServer) -> Result<Self> {
+        Self::log_in(server, SessionKind::Ordinary, "postgres", "").await
+    }
+
+    async fn log_in(
+        server: &LocalServer,
+        kind: SessionKind,
+        database: &str,
+        options: &str,
+    ) -> Result<Self> {
         let lock = server.lock_file().context("PostgreSQL has no postmaster.pid")?;
         let user = &server.user;
         ensure!(!lock.socket_dir.is_empty(), "unix_socket_directories must not be empty");
@@ -104,7 +119,7 @@ impl Session {
         tokio::spawn(relay(relayed, socket, kind));
         let mut config = Config::new();
         config.user(user).dbname(database).application_name("tierce-driver");
-        config.options(format!("{} {SUPERUSER_OPTIONS}", session_options(server)));
+        config.options(options);
         config.ssl_mode(tokio_postgres::config::SslMode::Disable);
         let login = timeout(LOGIN_TIMEOUT, config.connect_raw(stream, NoTls)).await;
         let login = login.map_err(|_| ConnectionRefused("it does not answer".to_owned()))?;

@@ -79,6 +79,7 @@ pub async fn synchronize(
         // A full `/run` must not keep commits waiting for a lost standby.
         let _ = crate::fallback::write(server, true).await; // `reconcile` reports a failure
     }
+    crate::conf_errors::repair(server, session).await;
     session.set_system("synchronous_standby_names", &format_names(standbys)).await?;
     if standbys.is_empty() || session.query_bool("pg_is_in_recovery()").await? {
         return Ok(());

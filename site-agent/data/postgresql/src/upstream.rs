@@ -10,7 +10,6 @@ use tierce_ticket::data::{StandbyId, StandbyName};
 use tierce_ticket::ids::CopyName;
 use tokio::time::{sleep, timeout};
 
-use crate::Postgresql;
 use crate::conf_file::format_line;
 use crate::control::limits_above;
 use crate::lsn::Lsn;
@@ -19,6 +18,7 @@ use crate::remote::{NETWORK_TIMEOUTS, RemoteServer};
 use crate::session::Session;
 use crate::settings::RECOVERY_TARGETS;
 use crate::slots::{CAN_SYNC_SLOTS, slot_name};
+use crate::{Postgresql, conf_errors};
 
 const STREAM_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A WAL receiver says "streaming" before the primary has answered its request.
@@ -158,6 +158,7 @@ impl Postgresql {
 
     pub(crate) async fn follow_upstream(&self, upstream: &CopyName, address: &str) -> Result<()> {
         let (session, log) = (self.session().await?, self.log_cursor());
+        conf_errors::repair(&self.server, &session).await;
         self.install_settings(Some(&session)).await?;
         self.reject_recovery_target(&session).await?;
         let before = ServerStatus::query(&session).await?;
@@ -206,6 +207,7 @@ impl Postgresql {
             return self.disconnect_closed(&closed).await;
         }
         let session = self.session().await?;
+        conf_errors::repair(&self.server, &session).await;
         self.install_settings(Some(&session)).await?;
         self.unreachable_offset.set(None);
         if self.stop_for_recovery_target(&session).await? {

@@ -178,7 +178,11 @@ impl Valkey {
     /// uses the same folder.
     async fn save_copy(&self, session: &Session, status: &ServerStatus) -> Result<PathBuf> {
         let directory = &self.settings.directory;
-        let saved = session.send(&[command("SAVE", &[])]).await;
+        // A disconnected standby that serves no stale data also refuses to save it.
+        let serves_stale_data = session.parameter("replica-serve-stale-data").await?;
+        let serve = |value| command("CONFIG SET replica-serve-stale-data", &[value]);
+        let commands = [serve("yes"), command("SAVE", &[]), serve(&serves_stale_data)];
+        let saved = session.send(&commands).await;
         saved.with_context(|| format!("it cannot save its copy in {}", directory.display()))?;
         let (_, Position { timeline, offset }) = status.locate(self.read_record().await?.as_ref());
         let name = format!("tierce/saved-{timeline}-{offset}-{:.8}", status.run_id);

@@ -343,6 +343,7 @@ impl Driver for Mariadb {
             if @@sync_binlog <> 1 then set global sync_binlog = 1; end if;
             if @@sync_relay_log <> 1 then set global sync_relay_log = 1; end if;
             if not @@gtid_strict_mode then set global gtid_strict_mode = 1; end if;
+            if @@global.binlog_format <> 'ROW' then set global binlog_format = 'ROW'; end if;
             if @@innodb_flush_log_at_trx_commit in (0, 2)
                 then set global innodb_flush_log_at_trx_commit = 1; end if;
             end";

@@ -15,7 +15,10 @@ select is_standby, conninfo, synchronous_names,
     current_setting('restore_command') restore_command,
     current_setting('max_wal_senders')::int max_wal_senders,
     current_setting('listen_addresses') listen_addresses,
-    current_setting('default_transaction_read_only')::bool is_read_only,
+    -- A value for only this database or role says nothing about the clients.
+    case when current_setting('default_transaction_read_only')::bool then exists (
+        select from pg_settings where name = 'default_transaction_read_only'
+        and source not in ('database', 'user', 'database user')) else false end is_read_only,
     (select count(*) from pg_stat_get_activity(null) where backend_type = 'client backend')
         >= current_setting('max_connections')::int
             - current_setting('superuser_reserved_connections')::int

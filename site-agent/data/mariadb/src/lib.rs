@@ -13,6 +13,7 @@ mod rejoin;
 mod session;
 mod settings;
 mod setup;
+mod stall;
 mod standby;
 mod status;
 mod system_tables;
@@ -45,7 +46,6 @@ use crate::background_scan::{BackgroundScan, run_scan};
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
-use crate::standby::ReaderPolicy;
 use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
 
 /// Lists the process ids of the server that was promoted last.
@@ -373,7 +373,7 @@ impl Driver for Mariadb {
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
             if source.is_some_and(|source| !source.is_applying && source.error.is_empty()) {
-                self.stop_following(session, ReaderPolicy::Wait).await?;
+                self.stop_following(session, None).await?;
             }
             // The operator lifts this for `mariadb-upgrade`. Open sessions keep the old value.
             if source.is_some()
@@ -434,7 +434,10 @@ impl Driver for Mariadb {
     }
 
     async fn detach(&self) -> Result<DetachOutcome> {
-        self.with_session(async |s| self.stop_following(s, ReaderPolicy::Disconnect).await).await?;
+        self.with_session(async |session| {
+            self.with_stall_monitor(async |m| self.stop_following(session, Some(m)).await).await
+        })
+        .await?;
         Ok(DetachOutcome::Detached)
     }
 
@@ -449,7 +452,7 @@ impl Driver for Mariadb {
     }
 
     async fn promote(&self, timeline: u32) -> Result<()> {
-        self.with_session(async |session| self.begin_timeline(session, timeline).await).await
+        self.with_session(async |session| self.begin_writes(session, timeline).await).await
     }
 
     async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {

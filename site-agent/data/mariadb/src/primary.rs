@@ -26,7 +26,7 @@ const FORBID_FALLBACK: &str = "set global rpl_semi_sync_master_timeout = 1000000
     global rpl_semi_sync_master_wait_no_slave = 1";
 
 /// Returns a condition of SQL. `KILL` would let a waiting commit succeed without its standby.
-fn is_not_committing() -> String {
+pub(crate) fn is_not_committing() -> String {
     format!("({WRITES_COMMIT} or {AWAITS_STANDBY}) is not true")
 }
 
@@ -88,7 +88,7 @@ impl Mariadb {
     }
 
     /// Returns the condition of SQL that selects them.
-    fn client_sessions(&self) -> String {
+    pub(crate) fn client_sessions(&self) -> String {
         format!(
             "command not in ('Binlog Dump', 'Daemon') and user not in ({}, 'system user')",
             quote(&self.settings.user)
@@ -193,7 +193,16 @@ impl Mariadb {
         session.run(&[RELEASE_LOCK]).await.map(drop)
     }
 
-    pub(crate) async fn begin_timeline(&self, session: &mut Session, timeline: u32) -> Result<()> {
+    pub(crate) async fn begin_writes(&self, session: &mut Session, timeline: u32) -> Result<()> {
+        // The monitor ends before clients can write, so that its `KILL` cannot meet a commit.
+        self.with_stall_monitor(async |_| self.begin_timeline(session, timeline).await).await?;
+        // The standby's sessions would be read-only for ever.
+        session.run(&["set global tx_read_only = 0"]).await?;
+        self.end_client_sessions(session).await?;
+        session.run(&["set global read_only = 0", RELEASE_LOCK]).await.map(drop)
+    }
+
+    async fn begin_timeline(&self, session: &mut Session, timeline: u32) -> Result<()> {
         acquire_lock(session).await?;
         let status = self.read_status(session).await?;
         ensure!(status.source.is_none(), "it still follows another server");
@@ -245,10 +254,7 @@ impl Mariadb {
             // The operator has accepted the loss, so this copy now defines the data.
             self.remove_filter_marker().await?;
         }
-        // The standby's sessions would be read-only for ever.
-        session.run(&["set global tx_read_only = 0"]).await?;
-        self.end_client_sessions(session).await?;
-        session.run(&["set global read_only = 0", RELEASE_LOCK]).await.map(drop)
+        Ok(())
     }
 
     pub(crate) async fn disable_semi_sync(&self, session: &mut Session) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Starts and ends a standby's replication.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mysql_async::ServerError;
 use tierce_driver_api::tools::{blocking, wait_until};
@@ -11,17 +11,9 @@ use crate::Mariadb;
 use crate::primary::DISABLE_SEMI_SYNC;
 use crate::session::{Session, quote};
 use crate::settings::{Options, split_address};
+use crate::stall::StallMonitor;
 use crate::status::{FILTER_PROBLEM, GtidPosition, RelayLogScan, SKIPPED_EVENTS_PROBLEM};
 use crate::tools::{RemoteServer, run_piped, tool_with_options};
-
-/// What happens to a standby's clients when its applier makes no progress, as behind their locks.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReaderPolicy {
-    Wait,
-    Disconnect,
-}
-
-const MAX_APPLIER_STALL: Duration = Duration::from_millis(500);
 
 /// `source` is the quoted name of the connection.
 async fn scan_relay_log(
@@ -75,7 +67,7 @@ impl Mariadb {
     pub(crate) async fn stop_following(
         &self,
         session: &mut Session,
-        readers: ReaderPolicy,
+        monitor: Option<&StallMonitor>,
     ) -> Result<()> {
         let status = self.read_status(session).await?;
         ensure!(status.is_read_only, "it is a primary");
@@ -124,16 +116,12 @@ impl Mariadb {
             }
             scan.last_complete_offset
         };
-        let (mut applied, mut progressed_at) = (position.offset, Instant::now());
         let has_applied = async || {
             let status = self.read_status(session).await?;
             let is_done = status.position().offset >= last_offset;
-            if status.position().offset > applied {
-                (applied, progressed_at) = (status.position().offset, Instant::now());
-            } else if readers == ReaderPolicy::Disconnect
-                && progressed_at.elapsed() > MAX_APPLIER_STALL
-            {
-                self.end_client_sessions(session).await?;
+            if let Some(monitor) = monitor {
+                // A full server may have no room for the monitor's own session.
+                monitor.end_blocking_clients(session).await?;
             }
             let source = status.source.context("somebody has removed its source")?;
             ensure!(
@@ -172,7 +160,7 @@ impl Mariadb {
     /// The connection is named after the upstream copy.
     pub(crate) async fn start_following(&self, session: &mut Session, peer: &Peer) -> Result<()> {
         let source_options = self.read_source_options(&peer.address).await?;
-        self.stop_following(session, ReaderPolicy::Wait).await?;
+        self.stop_following(session, None).await?;
         let status = self.read_status(session).await?;
         ensure!(!status.was_filtered, SKIPPED_EVENTS_PROBLEM);
         status.ensure_no_errant_connection()?;

@@ -33,6 +33,7 @@ mod tests;
 mod timeline_gaps;
 pub mod tls_key;
 mod upstream;
+mod wal_damage;
 mod wal_scan;
 
 use std::cell::{Cell, RefCell};

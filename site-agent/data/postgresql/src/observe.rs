@@ -15,10 +15,10 @@ use tierce_ticket::ids::CopyName;
 use crate::admission::AdmissionProbe;
 use crate::control::PostmasterStatus;
 use crate::maintenance_db::MaintenanceDb;
-use crate::rejoin;
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{ConnectionRefused, Session, SessionKind};
 use crate::synchronous::parse_names;
+use crate::{rejoin, wal_damage};
 
 /// The result of `status.sql`. Offsets count bytes of the log.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -34,6 +34,8 @@ pub struct ServerStatus {
     pub(crate) started_at: String,
     pub(crate) durable_offset: u64,
     pub(crate) written_offset: u64,
+    /// How far the WAL receiver has flushed since the server's start, or 0.
+    pub(crate) received_offset: u64,
     pub(crate) segment_bytes: u64,
     pub(crate) primary_timeline: Option<u32>,
     /// The standby follows nobody, and has applied all of its log.
@@ -254,6 +256,11 @@ impl StatusReader {
                 if status.is_standby && lacks_room_for_promotion(server, status.segment_bytes) {
                     observation.health = StoreHealth::Stuck;
                     observation.problem = Some("the disk of pg_wal is full".to_owned());
+                } else if status.is_standby
+                    && let Some(text) = wal_damage::find_problem(server, &status, timeline).await?
+                {
+                    observation.health = StoreHealth::Stuck;
+                    observation.problem = Some(text);
                 }
                 Ok(observation)
             }

@@ -6,6 +6,7 @@ select is_standby, conninfo, synchronous_names,
         when (flushed - '0/0') % current_setting('wal_block_size')::int <> 0 then flushed
         else (pg_control_checkpoint()).checkpoint_lsn end - '0/0' durable_offset,
     case when is_standby then 0 else pg_current_wal_lsn() - '0/0' end written_offset,
+    coalesce(pg_last_wal_receive_lsn(), '0/0') - '0/0' received_offset,
     ('x' || left(pg_walfile_name(flushed), 8))::bit(32)::bigint primary_timeline,
     (pg_control_init()).bytes_per_wal_segment segment_bytes,
     is_replay_complete,

@@ -37,8 +37,50 @@ pub(crate) struct WalScan {
 
 impl WalScan {
     pub(crate) fn new(folder: PathBuf, control: &ControlData) -> Self {
-        let (layout, timeline, end) = (control.wal_layout, control.timeline, control.redo.0);
+        Self::starting_at(folder, control.wal_layout, control.timeline, control.redo)
+    }
+
+    pub(crate) fn starting_at(
+        folder: PathBuf,
+        layout: WalLayout,
+        timeline: u32,
+        start: Lsn,
+    ) -> Self {
+        let end = start.0;
         Self { folder, layout, timeline, end, previous: None, awaited_xid: None, page: None }
+    }
+
+    /// True if the log up to `limit` is only the beginning of one record. It checks the record's
+    /// length against each page's header, so that a damaged length does not pass for that.
+    pub(crate) fn is_next_record_cut_at(&mut self, limit: Lsn) -> Result<bool> {
+        let page_size = self.layout.page_size;
+        let (mut offset, mut remaining) = (self.end, None);
+        loop {
+            let page_start = offset - offset % page_size;
+            if offset == page_start {
+                offset += self.header_bytes(page_start);
+            }
+            if offset + 4 > limit.0 {
+                return Ok(true);
+            }
+            let Some(page) = self.read_page(page_start)? else { return Ok(false) };
+            let length_at = if remaining.is_some() { 16 } else { (offset % page_size) as usize };
+            let length = u64::from(u32::from_ne_bytes(field(page, length_at)?));
+            let page_end = page_start + page_size.get();
+            if remaining.is_some_and(|expected| expected != length) {
+                return Ok(false);
+            }
+            if offset + length <= page_end {
+                return Ok(offset + length > limit.0);
+            }
+            (offset, remaining) = (page_end, Some(offset + length - page_end));
+        }
+    }
+
+    fn header_bytes(&self, page_start: u64) -> u64 {
+        let is_first = page_start % self.layout.segment_size == 0;
+        let header = if is_first { SEGMENT_HEADER_BYTES } else { PAGE_HEADER_BYTES };
+        header.next_multiple_of(self.layout.alignment.get())
     }
 
     /// Returns the end of the log, if it has only overflowed snapshots. A later call resumes there.
@@ -68,15 +110,15 @@ impl WalScan {
 
     /// Returns the start, the end and the bytes of the next record, if it is whole and valid.
     fn read_record(&mut self) -> Result<Option<(u64, u64, Vec<u8>)>> {
-        let WalLayout { alignment, page_size, segment_size } = self.layout;
+        let WalLayout { alignment, page_size, .. } = self.layout;
         let (mut start, mut offset, mut length) = (0, self.end, 0);
         let mut record = Vec::new();
         while record.is_empty() || record.len() < length {
-            let Some(page) = self.read_page(offset - offset % page_size)? else { return Ok(None) };
-            if offset % page_size == 0 {
-                let is_first = offset % segment_size == 0;
-                let header = if is_first { SEGMENT_HEADER_BYTES } else { PAGE_HEADER_BYTES };
-                offset += header.next_multiple_of(alignment.get());
+            let page_start = offset - offset % page_size;
+            let header_bytes = self.header_bytes(page_start);
+            let Some(page) = self.read_page(page_start)? else { return Ok(None) };
+            if offset == page_start {
+                offset += header_bytes;
                 if u16::from_ne_bytes(field(page, 2)?) & OVERWRITES_RECORD != 0 {
                     record.clear();
                 }
@@ -145,7 +187,9 @@ mod tests {
             for (index, byte) in [&header[..], &crc, body].concat().into_iter().enumerate() {
                 let offset = self.bytes.len();
                 if offset.is_multiple_of(PAGE_BYTES) {
+                    let remaining = RECORD_HEADER_BYTES + body.len() - index;
                     self.bytes.extend([[0; 8], (offset as u64).to_ne_bytes()].concat());
+                    self.bytes.extend(u32::try_from(remaining).unwrap().to_ne_bytes());
                     self.bytes.resize(offset + if offset == 0 { 40 } else { 24 }, 0);
                 }
                 if index == 0 {
@@ -164,7 +208,7 @@ mod tests {
             self.append(RUNNING_XACTS, &body)
         }
 
-        fn scan(&self) -> Option<Lsn> {
+        fn read_from<T>(&self, start: Lsn, read: impl FnOnce(&mut WalScan) -> Result<T>) -> T {
             let folder = tempfile::tempdir().unwrap();
             let mut bytes = self.bytes.clone();
             bytes.resize(SEGMENT_BYTES, 0);
@@ -172,17 +216,42 @@ mod tests {
             std::fs::write(folder.path().join(name), bytes).unwrap();
             let [alignment, page_size, segment_size] = [8, PAGE_BYTES, SEGMENT_BYTES]
                 .map(|size| std::num::NonZeroU64::new(size as u64).unwrap());
-            let mut scan = WalScan {
-                folder: folder.path().into(),
-                layout: WalLayout { alignment, page_size, segment_size },
-                timeline: 1,
-                previous: None,
-                end: 0,
-                awaited_xid: None,
-                page: None,
-            };
-            scan.find_closed_end().unwrap()
+            let layout = WalLayout { alignment, page_size, segment_size };
+            read(&mut WalScan::starting_at(folder.path().into(), layout, 1, start)).unwrap()
         }
+
+        fn scan(&self) -> Option<Lsn> {
+            self.read_from(Lsn(0), WalScan::find_closed_end)
+        }
+
+        fn is_cut(&self, start: Lsn, limit: u64) -> bool {
+            self.read_from(start, |scan| scan.is_next_record_cut_at(Lsn(limit)))
+        }
+    }
+
+    #[test]
+    fn record_is_cut_only_before_its_last_byte() {
+        for first_length in (8..PAGE_BYTES + 16).step_by(8) {
+            let mut segment = Segment::default();
+            let start = segment.append(INSERT, &vec![1; first_length]);
+            let end = segment.append(INSERT, &[1; 256]);
+            for limit in start.0..end.0 + 40 {
+                assert_eq!(segment.is_cut(start, limit), limit < end.0, "{first_length} {limit}");
+            }
+        }
+    }
+
+    #[test]
+    fn damaged_length_or_missing_log_is_no_cut() {
+        let mut segment = Segment::default();
+        let start = segment.append(INSERT, &[1; 8]);
+        let end = segment.append(INSERT, &[1; 256]);
+        for length in [0, u32::MAX] {
+            segment.bytes[usize::try_from(start.0).unwrap()..][..4]
+                .copy_from_slice(&length.to_ne_bytes());
+            assert!(!segment.is_cut(start, end.0), "{length}");
+        }
+        assert!(!segment.is_cut(Lsn(SEGMENT_BYTES as u64), SEGMENT_BYTES as u64 + 100));
     }
 
     #[test]

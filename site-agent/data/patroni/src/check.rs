@@ -26,6 +26,27 @@ const ARCHIVE_LIBRARY: &str = "select case when current_setting('archive_mode') 
     and current_setting('archive_library', true) <> ''
     then 'a former primary cannot run archive_library; set archive_mode = always' end";
 
+/// A standby refuses that level, so Patroni's own queries fail there, and it promotes nothing. The
+/// driver's session overrides the setting, so this works out what Patroni's session gets.
+const SERIALIZABLE_DEFAULT: &str = "select case when lower(coalesce(
+        (select split_part(setting, '=', 2) from pg_db_role_setting, unnest(setconfig) setting
+            where starts_with(setting, 'default_transaction_isolation=')
+            and setrole in (0, (select oid from pg_roles where rolname = session_user))
+            and setdatabase in (0, (select oid from pg_database where datname = 'postgres'))
+            order by setrole = 0, setdatabase = 0 limit 1),
+        (select setting from pg_file_settings where lower(name) = 'default_transaction_isolation'
+            order by seqno desc limit 1))) = 'serializable'
+    then format('Patroni cannot promote a serializable standby; run at the primary: ALTER ROLE %I '
+        'IN DATABASE postgres SET default_transaction_isolation = %L',
+        session_user, 'read committed')
+    end";
+
+/// That `ALTER ROLE` reaches only new sessions, and Patroni keeps its own for ever.
+pub(crate) const END_SERIALIZABLE_SESSIONS: &str = "select pg_terminate_backend(pid)
+    from pg_stat_activity where starts_with(application_name, 'Patroni') and pg_is_in_recovery()
+    and exists (select from pg_file_settings
+        where lower(name) = 'default_transaction_isolation' and lower(setting) = 'serializable')";
+
 pub(crate) async fn find_problems(
     session: &Session,
     replication_user: &str,
@@ -36,6 +57,7 @@ pub(crate) async fn find_problems(
         (WarningKind::Other, login.as_str()),
         (WarningKind::Slot, LOGICAL_SLOT),
         (WarningKind::Archive, ARCHIVE_LIBRARY),
+        (WarningKind::Promotion, SERIALIZABLE_DEFAULT),
     ] {
         problems.insert(kind, session.value(sql).await?);
     }

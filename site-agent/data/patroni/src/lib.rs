@@ -37,7 +37,7 @@ use tierce_postgresql::observe::{ServerStatus, StatusReader};
 use tierce_postgresql::remote::RemoteServer;
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::{Session, quote_literal};
-use tierce_postgresql::{conf_errors, fallback, prepare, rejoin, synchronous, tls_key};
+use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
 use tierce_ticket::data::{
     CommitWait, CopyRole, StandbyName, StoreHealth, StoreObservation, StoreWarnings, WarningKind,
 };
@@ -485,8 +485,8 @@ impl Driver for Patroni {
 
     async fn follow(&self, upstream: &Peer) -> Result<()> {
         self.unreachable_offset.set(None);
+        self.unblock_patroni().await;
         let session = self.session().await?;
-        conf_errors::repair(&self.server(), &session).await;
         // Patroni rewrites `postgresql.conf` in place. A reload in that moment reads an empty file,
         // which ends the stream and so takes the copy out of the synchronous set.
         if session.value::<String>("show synchronous_standby_names").await? != NO_TICKET {
@@ -521,9 +521,7 @@ impl Driver for Patroni {
     async fn detach(&self) -> Result<DetachOutcome> {
         self.cancel_promotion().await?;
         change_file(FileChange::Remove(self.following_marker())).await?;
-        if let Ok(session) = self.session().await {
-            conf_errors::repair(&self.server(), &session).await;
-        }
+        self.unblock_patroni().await;
         let mut may_restart = true;
         loop {
             let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());

@@ -4,9 +4,11 @@
 
 use std::time::SystemTime;
 
+use tierce_postgresql::conf_errors;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
 use ureq::http::{Method, StatusCode};
 
+use crate::check::END_SERIALIZABLE_SESSIONS;
 use crate::config::PatroniConfig;
 use crate::rest::RestClient;
 use crate::{POLL_TIMEOUT, Patroni};
@@ -60,6 +62,15 @@ impl ReadinessTracker {
 }
 
 impl Patroni {
+    /// Removes what would keep Patroni from changing a standby's upstream. The change itself
+    /// reports whatever remains.
+    pub(crate) async fn unblock_patroni(&self) {
+        if let Ok(session) = self.session().await {
+            conf_errors::repair(&self.server(), &session).await;
+            let _ = session.execute(END_SERIALIZABLE_SESSIONS).await;
+        }
+    }
+
     /// Patroni neither promotes nor redirects a server that admits no session, and the
     /// `restore_command` always fails. So waiting would not help.
     pub(crate) async fn stays_closed(&self) -> bool {

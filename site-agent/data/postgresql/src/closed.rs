@@ -173,6 +173,7 @@ impl Postgresql {
             ..StoreObservation::default()
         };
         observation.warnings.insert(WarningKind::Other, text.to_owned());
+        crate::wal_damage::annotate(&self.server, &mut observation, None).await?;
         Ok(observation)
     }
 

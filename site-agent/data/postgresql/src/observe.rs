@@ -14,6 +14,7 @@ use tierce_ticket::ids::CopyName;
 
 use crate::admission::AdmissionProbe;
 use crate::control::PostmasterStatus;
+use crate::lsn::Lsn;
 use crate::maintenance_db::MaintenanceDb;
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{ConnectionRefused, Session, SessionKind};
@@ -256,11 +257,9 @@ impl StatusReader {
                 if status.is_standby && lacks_room_for_promotion(server, status.segment_bytes) {
                     observation.health = StoreHealth::Stuck;
                     observation.problem = Some("the disk of pg_wal is full".to_owned());
-                } else if status.is_standby
-                    && let Some(text) = wal_damage::find_problem(server, &status, timeline).await?
-                {
-                    observation.health = StoreHealth::Stuck;
-                    observation.problem = Some(text);
+                } else if status.is_standby {
+                    let received = status.is_replay_complete.then_some(Lsn(status.received_offset));
+                    wal_damage::annotate(server, &mut observation, received).await?;
                 }
                 Ok(observation)
             }

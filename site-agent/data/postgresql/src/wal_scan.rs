@@ -22,6 +22,14 @@ const SHORT_DATA: u8 = 255;
 /// A page with this flag replaces the rest of a torn record.
 const OVERWRITES_RECORD: u16 = 8;
 
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NextRecord {
+    /// The stream has ended inside it, so it belongs to no acknowledged commit.
+    Partial,
+    Valid,
+    Damaged,
+}
+
 #[derive(Debug)]
 pub(crate) struct WalScan {
     folder: PathBuf,
@@ -50,9 +58,17 @@ impl WalScan {
         Self { folder, layout, timeline, end, previous: None, awaited_xid: None, page: None }
     }
 
+    /// `received` is the end of the log that the standby has flushed.
+    pub(crate) fn classify_next_record(&mut self, received: Lsn) -> Result<NextRecord> {
+        if self.is_next_record_cut_at(received)? {
+            return Ok(NextRecord::Partial);
+        }
+        Ok(if self.read_record()?.is_some() { NextRecord::Valid } else { NextRecord::Damaged })
+    }
+
     /// True if the log up to `limit` is only the beginning of one record. It checks the record's
     /// length against each page's header, so that a damaged length does not pass for that.
-    pub(crate) fn is_next_record_cut_at(&mut self, limit: Lsn) -> Result<bool> {
+    fn is_next_record_cut_at(&mut self, limit: Lsn) -> Result<bool> {
         let page_size = self.layout.page_size;
         let (mut offset, mut remaining) = (self.end, None);
         loop {
@@ -150,7 +166,10 @@ impl WalScan {
                 file => file?,
             };
             let mut page = vec![0; self.layout.page_size.get() as usize];
-            file.read_exact_at(&mut page, address % self.layout.segment_size)?;
+            match file.read_exact_at(&mut page, address % self.layout.segment_size) {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
+                result => result?,
+            }
             self.page =
                 (u64::from_ne_bytes(field(&page, 8)?) == address).then_some((address, page));
         }
@@ -224,8 +243,8 @@ mod tests {
             self.read_from(Lsn(0), WalScan::find_closed_end)
         }
 
-        fn is_cut(&self, start: Lsn, limit: u64) -> bool {
-            self.read_from(start, |scan| scan.is_next_record_cut_at(Lsn(limit)))
+        fn classify(&self, start: Lsn, received: u64) -> NextRecord {
+            self.read_from(start, |scan| scan.classify_next_record(Lsn(received)))
         }
     }
 
@@ -236,8 +255,11 @@ mod tests {
             let start = segment.append(INSERT, &vec![1; first_length]);
             let end = segment.append(INSERT, &[1; 256]);
             for limit in start.0..end.0 + 40 {
-                assert_eq!(segment.is_cut(start, limit), limit < end.0, "{first_length} {limit}");
+                let expected = if limit < end.0 { NextRecord::Partial } else { NextRecord::Valid };
+                assert_eq!(segment.classify(start, limit), expected, "{first_length} {limit}");
             }
+            *segment.bytes.last_mut().unwrap() ^= 1;
+            assert_eq!(segment.classify(start, end.0), NextRecord::Damaged, "{first_length}");
         }
     }
 
@@ -249,9 +271,10 @@ mod tests {
         for length in [0, u32::MAX] {
             segment.bytes[usize::try_from(start.0).unwrap()..][..4]
                 .copy_from_slice(&length.to_ne_bytes());
-            assert!(!segment.is_cut(start, end.0), "{length}");
+            assert_eq!(segment.classify(start, end.0), NextRecord::Damaged, "{length}");
         }
-        assert!(!segment.is_cut(Lsn(SEGMENT_BYTES as u64), SEGMENT_BYTES as u64 + 100));
+        let missing = Lsn(SEGMENT_BYTES as u64);
+        assert_eq!(segment.classify(missing, missing.0 + 100), NextRecord::Damaged);
     }
 
     #[test]

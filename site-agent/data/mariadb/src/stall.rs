@@ -16,6 +16,8 @@ use crate::session::{DRIVER_USER, OTHER_SESSIONS, Session};
 
 const MAX_STALL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A takeover that has finished must not wait for a stalled login.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Finds an applier that stays in one transaction, or a driver's session that stays in one
 /// statement.
@@ -76,7 +78,7 @@ impl Mariadb {
             while timeout(POLL_INTERVAL, finished.notified()).await.is_err() {
                 // The work may succeed without this poll, and the next one tries again.
                 let poll = self.with_session(async |s| monitor.end_blocking_clients(s).await);
-                let _ = Box::pin(poll).await;
+                let _ = timeout(POLL_TIMEOUT, Box::pin(poll)).await;
             }
         };
         tokio::join!(run, watch).0

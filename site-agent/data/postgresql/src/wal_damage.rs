@@ -70,10 +70,8 @@ pub(crate) async fn annotate(
     }
     if !observation.streaming {
         observation.health = StoreHealth::Stuck;
-        observation.problem = Some(format!(
-            "its log is damaged at {replayed}, before {end}; start the primary, or accept the \
-             loss: {remedy}"
-        ));
+        observation.problem =
+            Some(format!("its log is damaged; start the primary, or accept the loss: {remedy}"));
     }
     Ok(())
 }

@@ -375,12 +375,9 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
     wait_until(&sites, "the site is whole again", || {
         site_machine_indices(0).all(|n| sites.is_fully_joined(n)).then_some(())
     });
-    assert_eq!(
-        sites.ticket_view(0, "web").map(|ticket| ticket.term),
-        Some(term),
-        "{}",
-        sites.log_tails()
-    );
+    // The site's agent may have moved to the other half, and does not answer until it has started.
+    let ticket = wait_until(&sites, "its agent answers", || sites.ticket_view(0, "web"));
+    assert_eq!(ticket.term, term, "{}", sites.log_tails());
 
     // Cut the power of the first node, which has half of the site's votes. The other two must keep
     // quorum with the arbitrator's help.

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use crate::error::NodeError;
 use crate::handle::{NodeCommand, NodeHandle};
-use crate::installed::identify_agents;
 use crate::limits::DUPLICATE_CHECK_TIMEOUT;
+use crate::metadata::identify_agents;
 
 /// `change` builds the new CIB from the live one. It returns `None` for a change that the
 /// coordinator will reject anyway.

@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_cib::agents::{AgentParameter, InstalledAgents};
-use tierce_executor::unit_names::{SYSTEMD_UNIT_DIRS, resolve_unit_names};
-use tierce_executor::{AgentMetadata, Executor, ResourceSpec};
+use tierce_cib::agents::InstalledAgents;
+use tierce_executor::AgentMetadata;
+use tierce_executor::unit_names::SYSTEMD_UNIT_DIRS;
 use tierce_fencing::AgentDirs;
 use tierce_sys::process::{CaptureLimit, ProgramRunner};
 
 use crate::NodeRuntimeError;
 use crate::actions::ActionExecutor;
 use crate::limits::{FENCE_AGENT_METADATA_TIMEOUT, MAX_FENCE_AGENT_METADATA_BYTES};
+use crate::metadata::{fetch_resource_agent_metadata, to_agent_parameters};
 use crate::settings::NodeSettings;
 
 const INIT_SCRIPT_DIR: &str = "/etc/init.d";
@@ -48,37 +49,6 @@ pub async fn discover_installed_agents(
         }
     }
     Ok(discovered)
-}
-
-/// Resolves the aliases of the units among `agents`, and fetches the parameters of the OCF agents.
-/// Leaves out an agent that gives no metadata. Waits for a stalled disk.
-pub async fn identify_agents(executor: &Executor, agents: BTreeSet<String>) -> InstalledAgents {
-    let mut installed = InstalledAgents::default();
-    if agents.is_empty() {
-        return installed;
-    }
-    for name in agents.iter().filter(|name| name.starts_with("ocf:")) {
-        if let Some(metadata) = Box::pin(fetch_resource_agent_metadata(executor, name)).await {
-            installed.parameters_by_agent.insert(name.clone(), to_agent_parameters(metadata));
-        }
-    }
-    let units = tokio::task::spawn_blocking(move || resolve_unit_names(&agents)).await;
-    InstalledAgents { unit_by_agent: units.unwrap_or_default(), ..installed }
-}
-
-async fn fetch_resource_agent_metadata(executor: &Executor, name: &str) -> Option<AgentMetadata> {
-    let spec = ResourceSpec::new("described", name).ok()?;
-    executor.cached_metadata(&spec).await.map(|metadata| (*metadata).clone())
-}
-
-fn to_agent_parameters(metadata: AgentMetadata) -> Vec<AgentParameter> {
-    let parameters = metadata.parameters.into_iter().map(|parameter| AgentParameter {
-        required: parameter.required && parameter.default.is_none_or(|text| text.is_empty()),
-        unique: parameter.unique,
-        name: parameter.name,
-        obsoletes: parameter.obsoleted_name,
-    });
-    parameters.collect()
 }
 
 fn list_dir(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {

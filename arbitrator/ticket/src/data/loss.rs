@@ -208,8 +208,8 @@ impl ReplicationState {
     /// `offset` is the end of the history that the copy shares with the primary (D2).
     fn promotion_loss(&self, name: &CopyName, offset: u64) -> Loss {
         let was_primary = self.was_promoted_last(name);
-        let synchronous =
-            self.synchronous.get(name).is_some_and(|min_offset| offset >= *min_offset);
+        let required_offset = self.synchronous.get(name).copied();
+        let synchronous = required_offset.is_some_and(|required| offset >= required);
         if synchronous || was_primary && offset >= self.max_offset {
             return self.no_loss();
         }
@@ -221,10 +221,10 @@ impl ReplicationState {
             (false, ceiling) if ceiling.enforced => (ceiling.offset, Certainty::Bound),
             (false, ceiling) => (ceiling.offset, Certainty::Estimate),
         };
-        Loss {
-            amount: self.amount_in_store_unit(end.max(self.max_offset).saturating_sub(offset)),
-            certainty,
-        }
+        // What the copy has lost can be newer than the primary's last estimate.
+        let missing_offset = self.copies.get(name).and_then(|copy| copy.report.missing_offset);
+        let end = end.max(self.max_offset).max(required_offset.max(missing_offset).unwrap_or(0));
+        Loss { amount: self.amount_in_store_unit(end.saturating_sub(offset)), certainty }
     }
 
     /// The offsets of such a store do not count writes. So the demoted primary's final offset

@@ -287,9 +287,13 @@ impl CopyManager {
             needs_seed: observation.needs_seed,
             freshness: observation.freshness,
             complete_until: observation.complete_until,
-            missing_offset: self.expected_offset.filter(|expected| {
-                observation.role == CopyRole::Standby && observation.log_end_offset() < *expected
-            }),
+            missing_offset: self
+                .expected_offset
+                .filter(|expected| {
+                    observation.role == CopyRole::Standby
+                        && observation.log_end_offset() < *expected
+                })
+                .max(observation.lost_offset),
             warnings: observation.warnings.clone(),
             system_id: observation.system_id.clone(),
             position: observation.position,
@@ -495,11 +499,12 @@ impl CopyContext<'_> {
             .is_none_or(|elected| elected && !self.has_reported_position(self.local_copy))
     }
 
-    /// The ledger judges a promotion by the copy's last report, apart from its position (B3).
+    /// The ledger judges a promotion by the copy's last report, apart from its position (B3, O4).
     fn has_unreported_disk_state(&self) -> bool {
         let (now, data) = (self.observation, self.replication_state);
         data.copies.get(self.local_copy).is_some_and(|CopyRecord { report, .. }| {
             report.freshness != now.freshness
+                || report.missing_offset < now.lost_offset
                 || data.max_loss.unit() == Unit::Time && report.streaming != now.streaming
         })
     }

@@ -157,6 +157,8 @@ pub struct StoreObservation {
     pub standby_id: Option<StandbyId>,
     /// Standby only: `upstream` has discarded log that this copy needs, so only a seed helps.
     pub needs_seed: bool,
+    /// Standby only: an offset that the copy has acknowledged, but can no longer reach (O4).
+    pub lost_offset: Option<u64>,
     /// Standby only.
     pub freshness: Freshness,
     /// Standby only, with `Unit::Time`: the copy has all writes that were acknowledged before this

@@ -30,6 +30,7 @@ use crate::settings::SYNCHRONOUS_STANDBYS;
 use crate::slots::slot_name;
 use crate::synchronous::{format_names, parse_names};
 use crate::upstream::{STANDBY_STOP_TIMEOUT, format_conninfo, parse_conninfo};
+use crate::wal_damage::FinalLog;
 use crate::wal_scan::WalScan;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -134,9 +135,10 @@ impl StatusReader {
         let folder = server.directory.join("pg_wal");
         blocking(move || {
             // A later timeline begins with a checkpoint, which opens the server.
-            let timeline = |name: &String| u32::from_str_radix(name.get(..8)?, 16).ok();
-            let is_later =
-                |name: &String| name.len() == 24 && timeline(name) > Some(control.timeline);
+            let is_later = |name: &String| {
+                Lsn::from_segment_file(name, control.wal_layout.segment_size.get())
+                    .is_some_and(|(timeline, _)| timeline > control.timeline)
+            };
             if list_stems(&folder, "")?.iter().any(is_later) {
                 return Ok(None);
             }
@@ -173,7 +175,9 @@ impl Postgresql {
             ..StoreObservation::default()
         };
         observation.warnings.insert(WarningKind::Other, text.to_owned());
-        crate::wal_damage::annotate(&self.server, &mut observation, None).await?;
+        let final_log = FinalLog { layout: closed.control.wal_layout, received: closed.end };
+        let final_log = closed.is_idle.then_some(final_log);
+        self.status_reader.damage.annotate(&self.server, &mut observation, final_log).await?;
         Ok(observation)
     }
 

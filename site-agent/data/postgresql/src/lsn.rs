@@ -4,6 +4,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
+use serde::Deserialize;
 use tierce_driver_api::{Context as _, Error, Result};
 
 /// The sizes of the headers in the log, without padding.
@@ -18,6 +19,15 @@ impl Lsn {
     /// The name of the file that has this offset. `segment_size` is in bytes, and not zero.
     pub fn segment_file(self, timeline: u32, segment_size: u64) -> String {
         format!("{timeline:08X}{:08X}{:08X}", self.0 >> 32, (self.0 & 0xFFFF_FFFF) / segment_size)
+    }
+
+    /// The timeline and the first offset of a segment. Returns `None` for any other file.
+    pub(crate) fn from_segment_file(name: &str, segment_size: u64) -> Option<(u32, Self)> {
+        (name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(())?;
+        let parse = |range| u32::from_str_radix(name.get(range)?, 16).ok();
+        let (timeline, high, index) = (parse(0..8)?, parse(8..16)?, parse(16..24)?);
+        let low = u64::from(index).checked_mul(segment_size)?;
+        Some((timeline, Self((u64::from(high) << 32).checked_add(low)?)))
     }
 }
 
@@ -39,7 +49,7 @@ impl FromStr for Lsn {
 }
 
 /// All sizes are in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct WalLayout {
     pub alignment: NonZeroU64,
     pub page_size: NonZeroU64,

@@ -14,12 +14,13 @@ use tierce_ticket::ids::CopyName;
 
 use crate::admission::AdmissionProbe;
 use crate::control::PostmasterStatus;
-use crate::lsn::Lsn;
+use crate::lsn::{Lsn, WalLayout};
 use crate::maintenance_db::MaintenanceDb;
+use crate::rejoin;
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{ConnectionRefused, Session, SessionKind};
 use crate::synchronous::parse_names;
-use crate::{rejoin, wal_damage};
+use crate::wal_damage::{DamageTracker, FinalLog};
 
 /// The result of `status.sql`. Offsets count bytes of the log.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -41,6 +42,8 @@ pub struct ServerStatus {
     pub(crate) primary_timeline: Option<u32>,
     /// The standby follows nobody, and has applied all of its log.
     pub(crate) is_replay_complete: bool,
+    /// Present only if the replay is complete.
+    pub(crate) wal_layout: Option<WalLayout>,
     pub(crate) is_replay_paused: bool,
     pub(crate) is_replay_delayed: bool,
     pub(crate) max_wal_senders: usize,
@@ -187,6 +190,7 @@ pub struct StatusReader {
     wal_sender: RefCell<Option<Session>>,
     admission: RefCell<AdmissionProbe>,
     pub(crate) wal_scan: crate::closed::SharedScan,
+    pub(crate) damage: DamageTracker,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if the server cannot be queried")]
@@ -258,8 +262,9 @@ impl StatusReader {
                     observation.health = StoreHealth::Stuck;
                     observation.problem = Some("the disk of pg_wal is full".to_owned());
                 } else if status.is_standby {
-                    let received = status.is_replay_complete.then_some(Lsn(status.received_offset));
-                    wal_damage::annotate(server, &mut observation, received).await?;
+                    let received = Lsn(status.received_offset);
+                    let final_log = status.wal_layout.map(|layout| FinalLog { layout, received });
+                    self.damage.annotate(server, &mut observation, final_log).await?;
                 }
                 Ok(observation)
             }

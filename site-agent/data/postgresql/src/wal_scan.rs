@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
+use std::iter::once;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
@@ -11,6 +12,7 @@ use tierce_driver_api::{Context as _, Result};
 
 use crate::control::ControlData;
 use crate::lsn::{Lsn, PAGE_HEADER_BYTES, SEGMENT_HEADER_BYTES, WalLayout};
+use crate::server::list_stems;
 
 const RECORD_HEADER_BYTES: usize = 24;
 /// Each kind of record is a resource manager, and the upper half of `xl_info`.
@@ -21,13 +23,19 @@ const RUNNING_XACTS: (u8, u8) = (8, 0x10);
 const SHORT_DATA: u8 = 255;
 /// A page with this flag replaces the rest of a torn record.
 const OVERWRITES_RECORD: u16 = 8;
+/// A failover waits for the search behind a gap, so it reads at most about a megabyte in vain.
+const MAX_GAP_PAGES: usize = 32;
+const MAX_LATER_SEGMENTS: usize = 2;
 
+/// What follows the last record that a standby has replayed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NextRecord {
-    /// The stream has ended inside it, so it belongs to no acknowledged commit.
-    Partial,
-    Valid,
-    Damaged,
+pub(crate) enum LogTail {
+    /// Nothing, or the beginning of one record, which belongs to no acknowledged commit.
+    Complete,
+    /// An intact record that the server has received.
+    Unreplayed,
+    /// The log has reached at least `end`, but a replay cannot get there.
+    Damaged { end: Lsn },
 }
 
 #[derive(Debug)]
@@ -58,12 +66,64 @@ impl WalScan {
         Self { folder, layout, timeline, end, previous: None, awaited_xid: None, page: None }
     }
 
-    /// `received` is the end of the log that the standby has flushed.
-    pub(crate) fn classify_next_record(&mut self, received: Lsn) -> Result<NextRecord> {
-        if self.is_next_record_cut_at(received)? {
-            return Ok(NextRecord::Partial);
+    /// `received` is the end of the log that the standby is known to have flushed. A page that
+    /// cannot be read counts as missing.
+    pub(crate) fn classify_tail(&mut self, received: Lsn) -> LogTail {
+        let is_cut =
+            received.0 <= self.end || self.is_next_record_cut_at(received).unwrap_or(false);
+        let is_intact = matches!(self.read_record(self.end), Ok(Some(_)));
+        match (is_cut, is_intact) {
+            (false, true) => LogTail::Unreplayed,
+            (false, false) => LogTail::Damaged { end: received },
+            (true, true) => LogTail::Complete,
+            (true, false) => self
+                .find_record_behind_gap()
+                .map_or(LogTail::Complete, |end| LogTail::Damaged { end }),
         }
-        Ok(if self.read_record()?.is_some() { NextRecord::Valid } else { NextRecord::Damaged })
+    }
+
+    /// Returns the end of an intact record, which shows that the log once went on.
+    fn find_record_behind_gap(&mut self) -> Option<Lsn> {
+        let WalLayout { page_size, segment_size, .. } = self.layout;
+        let names = list_stems(&self.folder, "").unwrap_or_default();
+        let later_segments = names
+            .iter()
+            .filter_map(|name| Lsn::from_segment_file(name, segment_size.get()))
+            .filter(|&(timeline, start)| timeline == self.timeline && start.0 > self.end)
+            .map(|(_, start)| start.0)
+            .take(MAX_LATER_SEGMENTS);
+        let starts: Vec<_> = once(self.end - self.end % page_size).chain(later_segments).collect();
+        for start in starts {
+            let segment_end = (start + 1).next_multiple_of(segment_size.get());
+            let mut missing_pages = 0;
+            for page_start in (start..segment_end).step_by(page_size.get() as usize) {
+                let Some(candidates) = self.find_record_candidates(page_start) else {
+                    missing_pages += 1;
+                    if missing_pages > MAX_GAP_PAGES {
+                        break;
+                    }
+                    continue;
+                };
+                let read = |offset| self.read_record(offset).ok().flatten();
+                if let Some((_, end, _)) = candidates.into_iter().find_map(read) {
+                    return Some(Lsn(end));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the offsets at which a header would link to a record behind the end. The old
+    /// records in a recycled segment link to earlier ones.
+    fn find_record_candidates(&mut self, page_start: u64) -> Option<Vec<u64>> {
+        let (end, alignment) = (self.end, self.layout.alignment.get() as usize);
+        let page = self.read_page(page_start).ok()??;
+        let links_behind_end = |&index: &usize| {
+            let link = field(page, index + 8).map_or(0, u64::from_ne_bytes);
+            (end..page_start + index as u64).contains(&link)
+        };
+        let indexes = (0..page.len()).step_by(alignment).filter(links_behind_end);
+        Some(indexes.map(|index| page_start + index as u64).collect())
     }
 
     /// True if the log up to `limit` is only the beginning of one record. It checks the record's
@@ -102,7 +162,7 @@ impl WalScan {
     /// Returns the end of the log, if it has only overflowed snapshots. A later call resumes there.
     pub(crate) fn find_closed_end(&mut self) -> Result<Option<Lsn>> {
         self.page = None;
-        while let Some((start, mut end, record)) = self.read_record()? {
+        while let Some((start, mut end, record)) = self.read_record(self.end)? {
             match (record[17], record[16] & 0xF0) {
                 SHUTDOWN_CHECKPOINT => return Ok(None),
                 RUNNING_XACTS if self.opens_standby(&record)? => return Ok(None),
@@ -124,10 +184,10 @@ impl WalScan {
         Ok(!is_overflowed || oldest_xid.wrapping_sub(awaited).cast_signed() >= 0)
     }
 
-    /// Returns the start, the end and the bytes of the next record, if it is whole and valid.
-    fn read_record(&mut self) -> Result<Option<(u64, u64, Vec<u8>)>> {
+    /// Returns the start, the end and the bytes of the record at `offset`, if it is intact.
+    fn read_record(&mut self, mut offset: u64) -> Result<Option<(u64, u64, Vec<u8>)>> {
         let WalLayout { alignment, page_size, .. } = self.layout;
-        let (mut start, mut offset, mut length) = (0, self.end, 0);
+        let (mut start, mut length) = (0, 0);
         let mut record = Vec::new();
         while record.is_empty() || record.len() < length {
             let page_start = offset - offset % page_size;
@@ -189,14 +249,14 @@ mod tests {
     const SEGMENT_BYTES: usize = 1024;
     const INSERT: (u8, u8) = (10, 0x00);
 
-    /// The first segment of a log.
+    /// The beginning of a log. A segment that has only zeros is missing.
     #[derive(Default)]
-    struct Segment {
+    struct Log {
         bytes: Vec<u8>,
         previous: u64,
     }
 
-    impl Segment {
+    impl Log {
         /// Returns the end of the record.
         fn append(&mut self, (manager, info): (u8, u8), body: &[u8]) -> Lsn {
             let length = u32::try_from(RECORD_HEADER_BYTES + body.len()).unwrap().to_ne_bytes();
@@ -209,7 +269,10 @@ mod tests {
                     let remaining = RECORD_HEADER_BYTES + body.len() - index;
                     self.bytes.extend([[0; 8], (offset as u64).to_ne_bytes()].concat());
                     self.bytes.extend(u32::try_from(remaining).unwrap().to_ne_bytes());
-                    self.bytes.resize(offset + if offset == 0 { 40 } else { 24 }, 0);
+                    self.bytes.resize(
+                        offset + if offset.is_multiple_of(SEGMENT_BYTES) { 40 } else { 24 },
+                        0,
+                    );
                 }
                 if index == 0 {
                     self.previous = self.bytes.len() as u64;
@@ -230,9 +293,14 @@ mod tests {
         fn read_from<T>(&self, start: Lsn, read: impl FnOnce(&mut WalScan) -> Result<T>) -> T {
             let folder = tempfile::tempdir().unwrap();
             let mut bytes = self.bytes.clone();
-            bytes.resize(SEGMENT_BYTES, 0);
-            let name = Lsn(0).segment_file(1, SEGMENT_BYTES as u64);
-            std::fs::write(folder.path().join(name), bytes).unwrap();
+            bytes.resize(bytes.len().next_multiple_of(SEGMENT_BYTES), 0);
+            for (index, bytes) in bytes.chunks(SEGMENT_BYTES).enumerate() {
+                let start = Lsn((index * SEGMENT_BYTES) as u64);
+                let name = start.segment_file(1, SEGMENT_BYTES as u64);
+                if bytes.iter().any(|&byte| byte != 0) {
+                    std::fs::write(folder.path().join(name), bytes).unwrap();
+                }
+            }
             let [alignment, page_size, segment_size] = [8, PAGE_BYTES, SEGMENT_BYTES]
                 .map(|size| std::num::NonZeroU64::new(size as u64).unwrap());
             let layout = WalLayout { alignment, page_size, segment_size };
@@ -243,50 +311,82 @@ mod tests {
             self.read_from(Lsn(0), WalScan::find_closed_end)
         }
 
-        fn classify(&self, start: Lsn, received: u64) -> NextRecord {
-            self.read_from(start, |scan| scan.classify_next_record(Lsn(received)))
+        fn classify(&self, start: Lsn, received: u64) -> LogTail {
+            self.read_from(start, |scan| Ok(scan.classify_tail(Lsn(received))))
         }
     }
 
     #[test]
     fn record_is_cut_only_before_its_last_byte() {
         for first_length in (8..PAGE_BYTES + 16).step_by(8) {
-            let mut segment = Segment::default();
-            let start = segment.append(INSERT, &vec![1; first_length]);
-            let end = segment.append(INSERT, &[1; 256]);
+            let mut log = Log::default();
+            let start = log.append(INSERT, &vec![1; first_length]);
+            let end = log.append(INSERT, &[1; 256]);
             for limit in start.0..end.0 + 40 {
-                let expected = if limit < end.0 { NextRecord::Partial } else { NextRecord::Valid };
-                assert_eq!(segment.classify(start, limit), expected, "{first_length} {limit}");
+                let expected = if limit < end.0 { LogTail::Complete } else { LogTail::Unreplayed };
+                assert_eq!(log.classify(start, limit), expected, "{first_length} {limit}");
             }
-            *segment.bytes.last_mut().unwrap() ^= 1;
-            assert_eq!(segment.classify(start, end.0), NextRecord::Damaged, "{first_length}");
+            *log.bytes.last_mut().unwrap() ^= 1;
+            assert_eq!(log.classify(start, end.0), LogTail::Damaged { end }, "{first_length}");
         }
     }
 
     #[test]
     fn damaged_length_or_missing_log_is_no_cut() {
-        let mut segment = Segment::default();
-        let start = segment.append(INSERT, &[1; 8]);
-        let end = segment.append(INSERT, &[1; 256]);
+        let mut log = Log::default();
+        let start = log.append(INSERT, &[1; 8]);
+        let end = log.append(INSERT, &[1; 256]);
         for length in [0, u32::MAX] {
-            segment.bytes[usize::try_from(start.0).unwrap()..][..4]
+            log.bytes[usize::try_from(start.0).unwrap()..][..4]
                 .copy_from_slice(&length.to_ne_bytes());
-            assert_eq!(segment.classify(start, end.0), NextRecord::Damaged, "{length}");
+            assert_eq!(log.classify(start, end.0), LogTail::Damaged { end }, "{length}");
         }
         let missing = Lsn(SEGMENT_BYTES as u64);
-        assert_eq!(segment.classify(missing, missing.0 + 100), NextRecord::Damaged);
+        let end = Lsn(missing.0 + 100);
+        assert_eq!(log.classify(missing, end.0), LogTail::Damaged { end });
+    }
+
+    #[test]
+    fn later_record_shows_damage_after_a_restart() {
+        // A byte, a length, two pages, and three segments.
+        for (first, count) in [(30, 1), (0, 4), (0, 2 * PAGE_BYTES), (0, 3 * SEGMENT_BYTES)] {
+            let mut log = Log::default();
+            let start = log.append(INSERT, &[1; 8]);
+            while log.bytes.len() < 6 * SEGMENT_BYTES {
+                log.append(INSERT, &[1; 16]);
+            }
+            log.bytes[usize::try_from(start.0).unwrap()..][first..][..count].fill(0);
+            let tail = log.classify(start, 0);
+            assert!(matches!(tail, LogTail::Damaged { end } if end > start), "{count}: {tail:?}");
+        }
+    }
+
+    #[test]
+    fn torn_record_in_a_recycled_segment_is_no_damage() {
+        let mut old = Log::default();
+        while old.bytes.len() < SEGMENT_BYTES {
+            old.append(INSERT, &[1; 8]);
+        }
+        let mut whole = Log::default();
+        let start = whole.append(INSERT, &[2; SEGMENT_BYTES]);
+        let end = whole.append(INSERT, &[2; 256]);
+        for written in usize::try_from(start.0).unwrap()..usize::try_from(end.0).unwrap() {
+            let rest = &old.bytes[written - SEGMENT_BYTES..SEGMENT_BYTES];
+            let log = Log { bytes: [&whole.bytes[..written], rest].concat(), previous: 0 };
+            assert_eq!(log.classify(start, 0), LogTail::Complete, "{written}");
+        }
     }
 
     #[test]
     fn log_ends_after_the_last_intact_record() {
         for length in 8..3 * PAGE_BYTES {
-            let mut segment = Segment::default();
-            segment.append_snapshot(true, 200, 100);
-            let intact_end = segment.append(INSERT, &vec![1; length]);
-            let end = segment.append(INSERT, &[1; 64]);
-            assert_eq!(segment.scan(), Some(end), "{length}");
-            segment.bytes.pop();
-            assert_eq!(segment.scan(), Some(intact_end), "{length}");
+            let mut log = Log::default();
+            log.append_snapshot(true, 200, 100);
+            let intact_end = log.append(INSERT, &vec![1; length]);
+            let end = log.append(INSERT, &[1; 64]);
+            assert_eq!(log.scan(), Some(end), "{length}");
+            log.bytes.pop();
+            assert_eq!(log.scan(), Some(intact_end), "{length}");
         }
     }
 
@@ -295,10 +395,10 @@ mod tests {
         for (is_overflowed, oldest_xid, is_closed) in
             [(true, u32::MAX - 1, true), (true, 5, false), (false, u32::MAX - 1, false)]
         {
-            let mut segment = Segment::default();
-            segment.append_snapshot(true, u32::MAX, u32::MAX - 100);
-            let end = segment.append_snapshot(is_overflowed, 100, oldest_xid);
-            assert_eq!(segment.scan(), is_closed.then_some(end), "{oldest_xid}");
+            let mut log = Log::default();
+            log.append_snapshot(true, u32::MAX, u32::MAX - 100);
+            let end = log.append_snapshot(is_overflowed, 100, oldest_xid);
+            assert_eq!(log.scan(), is_closed.then_some(end), "{oldest_xid}");
         }
     }
 }

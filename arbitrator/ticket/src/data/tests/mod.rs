@@ -554,6 +554,35 @@ fn synchronous_fixture(name: &StandbyName) -> (ReplicationFixture, StoreObservat
 }
 
 #[test]
+fn standby_that_has_lost_acknowledged_log_needs_an_accepted_loss() {
+    let (mut fixture, _) = synchronous_fixture(&parse_name("b"));
+    let observation = StoreObservation {
+        role: CopyRole::Standby,
+        system_id: "db".to_owned(),
+        position: Some(Position { timeline: 2, offset: 100 }),
+        lost_offset: Some(150),
+        ..StoreObservation::default()
+    };
+    let steps = with_copy_context(&fixture, "b", None, |context| {
+        CopyManager::default()
+            .promotion_steps(&CopyContext { observation: &observation, ..context })
+    });
+    let Some([CopyStep::Commit(report @ DataOp::Report { .. })]) = steps.as_deref() else {
+        panic!("the loss is not reported first: {steps:?}");
+    };
+    fixture.apply_with_holder("b", report).unwrap();
+    // A restart of the store forgets the loss.
+    fixture.report_standby("b", 2, 100);
+    assert!(fixture.promote("b", 2, 100).is_err());
+    let count = fixture.evaluate_takeover("b").unwrap_err().loss_to_accept().unwrap();
+    fixture.apply_with_holder("b", &DataOp::AcceptLoss { site: parse_name("b"), count }).unwrap();
+    let event = fixture.promote("b", 2, 100).unwrap();
+    assert!(
+        matches!(event, DataEvent::Promoted { loss: Some(loss), .. } if loss.amount.count == 50)
+    );
+}
+
+#[test]
 fn unproven_wait_drops_the_standby_only_from_the_ledger() {
     let (mut fixture, mut observation) = synchronous_fixture(&parse_name("b"));
     observation.commit_wait = CommitWait::Unproven;

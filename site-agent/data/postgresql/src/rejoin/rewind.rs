@@ -53,9 +53,7 @@ impl SegmentSize {
 
     /// Returns the first offset in the segment with this name.
     fn parse_start(self, name: &str) -> Option<u64> {
-        (name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(())?;
-        let part = |range: Range<usize>| u64::from_str_radix(name.get(range)?, 16).ok();
-        (part(8..16)? << 32).checked_add(part(16..24)?.checked_mul(self.0)?)
+        Lsn::from_segment_file(name, self.0).map(|(_, start)| start.0)
     }
 
     /// Lists the segments of all timelines that begin in `range`, oldest first.

@@ -79,9 +79,10 @@ pub async fn find_disabled_line(session: &Session) -> Result<Option<String>> {
     Ok(Some(session.value::<String>(FIND_DISABLED_LINE).await?).filter(|text| !text.is_empty()))
 }
 
-/// Reports no failure, because the caller may need no reload, and otherwise fails by itself.
+/// The caller may need no reload, so only a reload that fails on `session` reports a failure.
 pub async fn repair(server: &LocalServer, session: &Session) {
-    let _ = try_repair(server, session).await;
+    let result = try_repair(server, session).await;
+    session.repair_error.replace(result.err().map(|error| format!("{error:#}")));
 }
 
 async fn try_repair(server: &LocalServer, session: &Session) -> Result<()> {

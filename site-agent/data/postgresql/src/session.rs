@@ -1,6 +1,6 @@
 //! A superuser's connection to the local server.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::error::Error as StdError;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tierce_driver_api::tools::wait_until;
-use tierce_driver_api::{Context as _, Error, Result, anyhow, ensure};
+use tierce_driver_api::{Context as _, Error, Result, anyhow, bail, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy_bidirectional, duplex};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
@@ -86,6 +86,8 @@ pub(crate) enum SessionKind {
 pub struct Session {
     client: Rc<Client>,
     has_prepared_status: Rc<Cell<bool>>,
+    /// Why a faulty configuration line is still enabled. It explains a reload without effect.
+    pub(crate) repair_error: Rc<RefCell<Option<String>>>,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if its statement or the connection does")]
@@ -125,7 +127,11 @@ impl Session {
         let login = login.map_err(|_| ConnectionRefused("it does not answer".to_owned()))?;
         let (client, connection) = login.map_err(|error| classify_login_error(error, user))?;
         tokio::spawn(connection);
-        Ok(Self { client: Rc::new(client), has_prepared_status: Rc::default() })
+        Ok(Self {
+            client: Rc::new(client),
+            has_prepared_status: Rc::default(),
+            repair_error: Rc::default(),
+        })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -200,11 +206,15 @@ impl Session {
     pub(crate) async fn reload_until(&self, name: &str, value: &str) -> Result<()> {
         self.execute("select pg_reload_conf()").await?;
         let is_applied = format!("current_setting('{name}') = {}", quote_literal(value));
-        ensure!(
-            wait_until(RELOAD_TIMEOUT, async || self.query_bool(&is_applied).await).await?,
-            "PostgreSQL does not apply {name}; look for an error in its configuration files"
-        );
-        Ok(())
+        if wait_until(RELOAD_TIMEOUT, async || self.query_bool(&is_applied).await).await? {
+            return Ok(());
+        }
+        match self.repair_error.borrow().as_deref() {
+            Some(error) => bail!("cannot apply {name}, or disable a faulty line: {error}"),
+            None => bail!(
+                "PostgreSQL does not apply {name}; look for an error in its configuration files"
+            ),
+        }
     }
 
     /// Waits until a standby without an upstream has applied all of its log. Ends the readers that

@@ -30,7 +30,7 @@ impl RunnerTask {
             for component in &setting.components {
                 if let ServiceComponent::Resource(spec) = component {
                     let tickets = vec![setting.name.clone()];
-                    units.push(ManagedUnit { agent: spec.agent.clone(), tickets });
+                    units.push(ManagedUnit { agent: spec.agent.clone(), tickets, device: None });
                 }
             }
         }

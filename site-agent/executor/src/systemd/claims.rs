@@ -25,6 +25,8 @@ pub struct ManagedUnit {
     pub agent: AgentName,
     /// The tickets required for a start. If empty, the unit may start freely.
     pub tickets: Vec<String>,
+    /// Only under Pacemaker: the parameter `device`, unless a rule chooses its value.
+    pub device: Option<String>,
 }
 
 /// The result of one pass that installs and repairs the drop-ins.
@@ -58,7 +60,7 @@ pub(super) struct DropInClaims {
     /// The claims whose drop-ins systemd has loaded, keyed by root unit.
     pub(super) loaded_by_root: BTreeMap<String, DropInClaim>,
     /// `None` until this process knows the configured resources.
-    pub(super) has_filesystem_resource: Option<bool>,
+    pub(super) filesystem_resources: Option<Vec<ManagedUnit>>,
 }
 
 impl DropInClaims {
@@ -169,8 +171,8 @@ impl SystemdClient {
             );
         }
         self.lock_claims().configured_tickets.clone_from(&configured);
-        self.lock_claims().has_filesystem_resource =
-            Some(state.resources.iter().any(|r| r.agent.agent_type == "Filesystem"));
+        let filesystems = state.resources.iter().filter(|r| r.agent.agent_type == "Filesystem");
+        self.lock_claims().filesystem_resources = Some(filesystems.cloned().collect());
         let mut installed = run_blocking(InstalledDropIn::list).await;
         installed.retain(|drop_in| drop_in.owner == drop_in_owner(settings));
         let mut is_complete = true;
@@ -316,8 +318,8 @@ impl SystemdClient {
         }
         on_demand.retain(|mount| !self.lock_claims().configured_tickets.contains_key(&mount.name));
         // Report an unmanaged mount only if there is no `Filesystem` resource. `ManagedUnit` has no
-        // parameters, so any such resource could be the one that manages the mount.
-        if self.lock_claims().has_filesystem_resource != Some(true)
+        // directory, so any such resource could be the one that manages the mount.
+        if self.lock_claims().filesystem_resources.as_ref().is_none_or(Vec::is_empty)
             && let Some(mount) = on_demand.pop()
         {
             state

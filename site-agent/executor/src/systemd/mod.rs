@@ -629,10 +629,10 @@ impl SystemdClient {
         group: &UnitGroup,
     ) {
         let is_new = !cleanup::baseline_path(unit).exists();
-        let has_filesystem_resource = self.lock_claims().has_filesystem_resource;
-        let tracked = match (settings.is_pacemaker_managed, has_filesystem_resource) {
-            (true, Some(has_resource)) => {
-                superblock::track_devices_under_pacemaker(manager, group, has_resource).await
+        let filesystems = self.lock_claims().filesystem_resources.clone();
+        let tracked = match (settings.is_pacemaker_managed, filesystems) {
+            (true, Some(filesystems)) => {
+                superblock::track_devices_under_pacemaker(manager, group, &filesystems).await
             }
             (false, _) if is_new => superblock::track_adopted_devices(manager, group).await,
             _ => Ok(()),

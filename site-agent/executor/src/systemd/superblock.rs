@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use tokio::time::sleep;
 
+use super::claims::ManagedUnit;
 use super::cleanup::PendingStopCommands;
 use super::group::UnitGroup;
 use super::manager::ManagerProxy;
@@ -65,14 +66,19 @@ pub(super) async fn track_adopted_devices(
     group: &UnitGroup,
 ) -> Result<(), UnitError> {
     for unit in group.units() {
-        if unit.unit_type() == "mount"
-            && unit.is_active()
-            && !marker_path(&unit.name).exists()
-            && let Some(device) = source_device(manager, &unit.name).await?
-            && list_mounts_of_device(manager, &device).await?.len() == 1
-        {
-            write_marker(&unit.name)?;
-        }
+        track_adopted_device(manager, unit).await?;
+    }
+    Ok(())
+}
+
+async fn track_adopted_device(manager: &ManagerProxy, unit: &Unit) -> Result<(), UnitError> {
+    if unit.unit_type() == "mount"
+        && unit.is_active()
+        && !marker_path(&unit.name).exists()
+        && let Some(device) = source_device(manager, &unit.name).await?
+        && list_mounts_of_device(manager, &device).await?.len() == 1
+    {
+        write_marker(&unit.name)?;
     }
     Ok(())
 }
@@ -82,13 +88,30 @@ pub(super) async fn track_adopted_devices(
 pub(super) async fn track_devices_under_pacemaker(
     manager: &ManagerProxy,
     group: &UnitGroup,
-    has_filesystem_resource: bool,
+    filesystems: &[ManagedUnit],
 ) -> Result<(), UnitError> {
-    if has_filesystem_resource {
-        group.units().try_for_each(|unit| permit::remove_if_exists(&marker_path(&unit.name)))
-    } else {
-        track_adopted_devices(manager, group).await
+    for unit in group.units().filter(|unit| unit.unit_type() == "mount") {
+        let Some(device) = source_device(manager, &unit.name).await? else { continue };
+        if filesystems.iter().any(|resource| may_mount(resource.device.as_deref(), &device)) {
+            permit::remove_if_exists(&marker_path(&unit.name))?;
+        } else {
+            track_adopted_device(manager, unit).await?;
+        }
     }
+    Ok(())
+}
+
+/// `source` is the parameter `device` of a `Filesystem` resource. Resolving a directory could block
+/// on its file system, and a label needs a scan of all devices, so both count as a match.
+fn may_mount(source: Option<&str>, device: &Path) -> bool {
+    source.is_none_or(|source| {
+        if source.starts_with("/dev/") {
+            resolve_device(source).as_deref() == Some(device)
+        } else {
+            let is_remote = source.starts_with("//") || source.contains(":/");
+            !is_remote
+        }
+    })
 }
 
 /// Returns `None` for an inactive bind mount, whose source is a directory.
@@ -245,6 +268,22 @@ mod tests {
             );
         }
         is_mounted(&sysfs.path().join("absent"), Path::new("/dev/sdb"), "").unwrap_err();
+    }
+
+    #[test]
+    fn filesystem_resource_may_share_a_device_unless_it_names_another() {
+        for (source, expected) in [
+            (Some("/dev/../dev/null"), true),
+            (Some("-L data"), true),
+            (Some("/srv/data"), true),
+            (None, true),
+            (Some("/dev/zero"), false),
+            (Some("/dev/inactive/volume"), false),
+            (Some("filer:/export"), false),
+            (Some("//filer/share"), false),
+        ] {
+            assert_eq!(may_mount(source, Path::new("/dev/null")), expected, "{source:?}");
+        }
     }
 
     #[test]

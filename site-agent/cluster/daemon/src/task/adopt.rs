@@ -221,6 +221,7 @@ impl NodeTask {
             Some(ManagedUnit {
                 agent: needs.resource_agent.parse().ok()?,
                 tickets: needs.start_tickets.clone(),
+                device: None,
             })
         };
         if let Some(all) = &self.running_resources.ticket_requirements {

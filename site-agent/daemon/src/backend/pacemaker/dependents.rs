@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fs, io};
 
 use tierce_api::finding::Finding;
+use tierce_cib::duplicates::{ResourceDefinition, primitive_definitions};
 use tierce_cib::xml::{Document, Element};
 use tierce_cluster::findings::{UNCONTAINED_RESOURCE_ATTR_PREFIX, node_attributes_with_prefix};
 use tierce_config::Config;
@@ -164,15 +165,8 @@ impl DependentResourceTracker {
                 store.remove(&old.id, old.promoted);
             }
         }
-        // Every configured agent is first listed without tickets. The entries with tickets come
-        // later, so they replace those in the map.
-        let unbound = configured.values().map(|needs| (&needs.resource_agent, Vec::new()));
-        let units =
-            unbound.chain(records.iter().map(|record| (&record.agent, record.tickets.clone())));
-        let units = units.collect::<BTreeMap<_, _>>().into_iter();
-        let units = units.filter_map(|(agent, tickets)| {
-            Some(ManagedUnit { agent: agent.parse().ok()?, tickets })
-        });
+        let agents = configured.values().map(|needs| &needs.resource_agent);
+        let units = list_managed_units(doc, agents, &records);
         let reports = node_attributes_with_prefix(doc, UNCONTAINED_RESOURCE_ATTR_PREFIX)
             .into_iter()
             .filter(|report| report.node == node);
@@ -187,7 +181,7 @@ impl DependentResourceTracker {
             published_uncontained_reasons: reports,
         };
         self.listing.send_if_modified(|old| std::mem::replace(old, listing) != *old);
-        self.managed_units.send_replace(Some(units.collect()));
+        self.managed_units.send_replace(Some(units));
         drop(updated_at);
         let mut missing = stops
             .keys()
@@ -429,6 +423,30 @@ pub(super) fn to_resource_records(
         }
     }
     records
+}
+
+/// Has an entry for each agent, and for each of its devices.
+fn list_managed_units<'a>(
+    doc: &Document,
+    agents: impl Iterator<Item = &'a String>,
+    records: &'a [ResourceRecord],
+) -> Vec<ManagedUnit> {
+    let mut tickets_by_agent: BTreeMap<_, _> = agents.map(|agent| (agent, Vec::new())).collect();
+    tickets_by_agent.extend(records.iter().map(|record| (&record.agent, record.tickets.clone())));
+    let mut devices_by_agent: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for ResourceDefinition { agent, parameters, .. } in primitive_definitions(doc) {
+        let device = parameters.iter().find(|(name, _)| *name == "device");
+        devices_by_agent.entry(agent).or_default().insert(device.map(|&(_, value)| value));
+    }
+    let mut units = Vec::new();
+    for (agent, tickets) in tickets_by_agent {
+        let devices = devices_by_agent.remove(agent).unwrap_or_else(|| [None].into());
+        units.extend(devices.into_iter().filter_map(|device| {
+            let device = device.map(str::to_owned);
+            Some(ManagedUnit { agent: agent.parse().ok()?, tickets: tickets.clone(), device })
+        }));
+    }
+    units
 }
 
 /// Checks Pacemaker's systemd units periodically and after each start or stop. Units that are not

@@ -6,9 +6,11 @@
 
 use std::time::Duration;
 
-use tierce_driver_api::{Result, bail};
-use tokio::time::timeout;
+use tierce_driver_api::{Context as _, Result, anyhow, bail};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{Instant, timeout};
 
+use crate::Mariadb;
 use crate::session::{Session, quote};
 use crate::settings::split_address;
 use crate::status::{Columns, GtidPosition, ServerStatus};
@@ -19,8 +21,10 @@ pub(crate) const REPLICATION_USER: &str = "tierce";
 /// The longest `MASTER_DELAY`, 68 years. A disabled connection has this minus the operator's delay.
 /// That outlasts a restart, makes `START SLAVE` harmless, and keeps the operator's value.
 const MAX_DELAY_SECS: u32 = 2_147_483_647;
-/// A takeover may wait behind this query to a lost primary.
-const DOMAIN_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Ends the query to a lost primary. The receiver gives up on a slow one much earlier.
+const DOMAIN_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The copy sends no report while `follow` runs.
+const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(crate) struct ForeignConnection {
@@ -93,14 +97,36 @@ impl ServerStatus {
     }
 }
 
-impl RemoteServer<'_> {
-    /// A primary rejects a standby that is ahead of it, but ignores a domain that it does not know.
-    /// If it does not answer, the attempt to replicate reports why.
-    pub(crate) async fn check_domains(&self, logged: &GtidPosition) -> Result<()> {
+/// Asks a primary for its GTID domains. The query outlives a `follow`, and a later one gets the
+/// answer. So a slow primary has its time, and no action waits for a lost one.
+pub(crate) struct DomainCheck {
+    address: String,
+    started_at: Instant,
+    query: Option<JoinHandle<Result<String>>>,
+    /// Repeated while the next query runs, because each change of an error is a ledger entry.
+    last_error: Option<String>,
+}
+
+impl DomainCheck {
+    fn start_query(&mut self, credentials: String) {
         const QUERY: &str = "select @@gtid_binlog_pos union select @@gtid_slave_pos";
-        let Ok(Ok(answer)) = timeout(DOMAIN_QUERY_TIMEOUT, self.query(QUERY)).await else {
-            return Ok(());
+        let address = self.address.clone();
+        self.started_at = Instant::now();
+        self.query = Some(spawn_local(async move {
+            let primary = RemoteServer::new(&address, credentials)?;
+            timeout(DOMAIN_QUERY_TIMEOUT, Box::pin(primary.query(QUERY))).await?
+        }));
+    }
+
+    async fn poll(&mut self, logged: &GtidPosition) -> Result<()> {
+        const NO_ANSWER: &str = "it cannot follow until the primary lists its GTID domains";
+        let wait = if self.last_error.is_none() { FIRST_ANSWER_WAIT } else { Duration::ZERO };
+        let query = self.query.as_mut().context(NO_ANSWER)?;
+        let Ok(answer) = timeout(wait, query).await else {
+            return Err(anyhow!(self.last_error.clone().unwrap_or_else(|| NO_ANSWER.to_owned())));
         };
+        self.query = None;
+        let answer = answer?.context(NO_ANSWER)?;
         let known = answer.lines().map(GtidPosition::parse).collect::<Result<Vec<_>>>()?;
         let is_known = |domain: &u32| known.iter().any(|position| position.0.contains_key(domain));
         match logged.0.keys().find(|domain| !is_known(domain)) {
@@ -109,6 +135,29 @@ impl RemoteServer<'_> {
             }
             None => Ok(()),
         }
+    }
+}
+
+impl Mariadb {
+    /// A primary rejects a standby that is ahead of it, but ignores a domain that it does not know.
+    /// So this fails until the primary has listed each domain in `logged`.
+    pub(crate) async fn check_domains(&self, address: &str, logged: &GtidPosition) -> Result<()> {
+        let mut kept = self.domain_check.lock().await;
+        kept.take_if(|check| {
+            check.address != address || check.started_at.elapsed() > 2 * DOMAIN_QUERY_TIMEOUT
+        });
+        let check = kept.get_or_insert_with(|| DomainCheck {
+            address: address.to_owned(),
+            started_at: Instant::now(),
+            query: None,
+            last_error: None,
+        });
+        if check.query.is_none() {
+            check.start_query(self.read_credentials().await?);
+        }
+        let result = check.poll(logged).await;
+        check.last_error = result.as_ref().err().map(|error| format!("{error:#}"));
+        result
     }
 }
 

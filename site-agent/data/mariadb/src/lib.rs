@@ -40,9 +40,11 @@ use tierce_driver_api::{
     ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
 };
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, WarningKind};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::background_scan::{BackgroundScan, run_scan};
+use crate::foreign::DomainCheck;
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
@@ -84,6 +86,7 @@ pub struct Mariadb {
     idle_sessions: RefCell<Vec<Session>>,
     cached_options: RefCell<CachedOptions>,
     process: RefCell<ServerProcess>,
+    domain_check: Mutex<Option<DomainCheck>>,
     is_filter_marker_pending: Cell<bool>,
 }
 
@@ -287,6 +290,7 @@ impl Driver for Mariadb {
             idle_sessions: RefCell::default(),
             cached_options: RefCell::default(),
             process: RefCell::default(),
+            domain_check: Mutex::default(),
             is_filter_marker_pending: Cell::default(),
         })
     }

@@ -13,7 +13,7 @@ use crate::session::{Session, quote};
 use crate::settings::{Options, split_address};
 use crate::stall::StallMonitor;
 use crate::status::{FILTER_PROBLEM, GtidPosition, RelayLogScan, SKIPPED_EVENTS_PROBLEM};
-use crate::tools::{RemoteServer, run_piped, tool_with_options};
+use crate::tools::{run_piped, tool_with_options};
 
 /// `source` is the quoted name of the connection.
 async fn scan_relay_log(
@@ -171,8 +171,7 @@ impl Mariadb {
         status.ensure_unfiltered()?;
         ensure!(!status.has_errant_domain(), "it must be reseeded: it has writes of its own");
         if status.logged.0.len() > 1 {
-            let primary = RemoteServer::new(&peer.address, self.read_credentials().await?)?;
-            Box::pin(primary.check_domains(&status.logged)).await?;
+            Box::pin(self.check_domains(&peer.address, &status.logged)).await?;
         }
         let is_log_newer = status.logged.offset() > status.applied.offset();
         let newest = if is_log_newer { "@@gtid_binlog_pos" } else { "@@gtid_slave_pos" };

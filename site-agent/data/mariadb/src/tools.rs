@@ -47,7 +47,8 @@ impl<'a> RemoteServer<'a> {
 
     async fn query_with_defaults(&self, query: &str) -> Result<String> {
         let mut client = self.tool("mariadb")?;
-        client.args(["--connect-timeout=3", "--skip-print-query-on-error", "-BNe", query]);
+        // The receiver waits as long for a login (`slave_net_timeout`).
+        client.args(["--connect-timeout=5", "--skip-print-query-on-error", "-BNe", query]);
         run_piped(client).await
     }
 }

@@ -12,8 +12,11 @@ pub(crate) const DEFAULT_DIRECTORY: &str = "/var/lib/mysql";
 
 /// These start a standby, whatever the files say. With `init-rpl-role=SLAVE`, crash recovery would
 /// cut commits from the log that a client may have seen acknowledged.
+///
+/// `flashback` fixes the global `binlog_format` at `ROW`. A repair would come too late, because a
+/// session keeps the format of its login, and no other session can read it.
 pub(crate) const STANDBY_OPTIONS: &str =
-    "--read-only --transaction-read-only --skip-slave-start --init-rpl-role=MASTER";
+    "--read-only --transaction-read-only --skip-slave-start --init-rpl-role=MASTER --flashback";
 
 /// `params`, with Debian's defaults.
 #[derive(Clone, Debug)]

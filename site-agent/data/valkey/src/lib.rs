@@ -49,6 +49,12 @@ fn detach_commands() -> Vec<Cmd> {
     ]
 }
 
+fn demotion_commands(status: &ServerStatus) -> Vec<Cmd> {
+    let abort = status.awaits_failover.then(|| command("FAILOVER ABORT", &[]));
+    let kills = ["normal", "pubsub"].map(|kind| command("CLIENT KILL TYPE", &[kind]));
+    abort.into_iter().chain(detach_commands()).chain(kills).collect()
+}
+
 /// Takes the errors of `access` for the data directory and for `tierce/` in it. A promotion writes
 /// only to the latter, and a server that never saves needs no more.
 fn is_record_unwritable(errors: [Option<Errno>; 2]) -> bool {
@@ -388,13 +394,11 @@ impl Driver for Valkey {
     /// they receive the rest of the stream.
     async fn demote(&self, _urgency: Urgency, deadline: Instant) -> Result<()> {
         const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-        let mut commands = detach_commands();
-        commands.extend(["normal", "pubsub"].map(|kind| command("CLIENT KILL TYPE", &[kind])));
         let mut eviction_count = 4_usize;
         let session = loop {
             let error = match self.query_local().await {
                 Ok((_, status)) if status.role != CopyRole::Primary => return Ok(()),
-                Ok((session, _)) => match session.send(&commands).await {
+                Ok((session, status)) => match session.send(&demotion_commands(&status)).await {
                     Ok(()) => break session,
                     Err(error) => error,
                 },

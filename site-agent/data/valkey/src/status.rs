@@ -149,6 +149,8 @@ pub(crate) struct ServerStatus {
     pub has_blocking_save_error: bool,
     /// `min-replicas-to-write` refuses all writes, even in the role of a primary.
     pub is_write_blocked: bool,
+    /// A manual `FAILOVER` pauses writes until a replica has caught up, and refuses `REPLICAOF`.
+    pub awaits_failover: bool,
     pub keeps_backlog: bool,
     is_writable_replica: bool,
     is_full: bool,
@@ -222,6 +224,7 @@ impl ServerStatus {
                 || (has_snapshot_error && stops_writes_on_save_error),
             is_write_blocked: parameter("min-replicas-to-write") == "999"
                 && parameter("min-replicas-max-lag") != "0",
+            awaits_failover: text("master_failover_state") == "waiting-for-sync",
             keeps_backlog: parameter("repl-backlog-ttl") == "0",
             is_writable_replica: text("slave_read_only") == "0",
             is_full: number("maxclients").is_ok_and(|limit| clients >= limit),
@@ -262,18 +265,22 @@ impl ServerStatus {
         if self.has_blocking_save_error {
             return Some("it refuses all writes (MISCONF), because it cannot save; see its log");
         }
-        (self.inherited_max_memory(primary_limit) != self.max_memory)
+        // A promotion can add a little to a full cache's limit, which must not bar the way back.
+        let tolerated = self.max_memory..=self.max_memory.saturating_add(self.max_memory / 8);
+        (!tolerated.contains(&self.inherited_max_memory(primary_limit)))
             .then_some("its data exceeds its limit, which a failover overrides; raise maxmemory")
     }
 
-    /// Data far above the primary's last known limit shows that the limit has grown since. The
-    /// margin allows for a standby that stores the same keys in more memory than its primary.
+    /// Returns a limit that holds all data, because the primary may have raised its own since
+    /// `primary_limit` was read. The headroom grows with the excess, so a full cache that merely
+    /// needs a little more memory than its primary keeps about the same limit.
     pub(crate) fn max_memory_for_promotion(&self, primary_limit: Option<u64>) -> u64 {
         let limit = self.inherited_max_memory(primary_limit);
-        let add_margin = |bytes: u64| bytes.saturating_add(bytes / 8);
-        let data = self.counted_memory.saturating_sub(self.client_memory);
-        let is_outdated = limit != 0 && data > add_margin(limit);
-        if is_outdated { add_margin(self.counted_memory) } else { limit }
+        let excess = self.counted_memory.saturating_sub(self.client_memory).saturating_sub(limit);
+        if limit == 0 || excess == 0 {
+            return limit;
+        }
+        self.counted_memory.saturating_add(excess.min(self.counted_memory / 8))
     }
 
     /// Returns `primary_limit` if the server's own, smaller one would evict keys or refuse writes.
@@ -296,6 +303,8 @@ impl ServerStatus {
         let marked = self.marker.as_ref().map(|marker| (&marker.system_id, marker.timeline));
         let problem = if self.is_writable_replica {
             Some("it accepts writes as a standby (replica-read-only no); reseed it")
+        } else if self.awaits_failover {
+            Some("a manual FAILOVER pauses its writes; send FAILOVER ABORT, and move the ticket")
         } else if self.role == CopyRole::Primary
             && position.timeline != 0
             && marked != Some((&system_id, position.timeline))

@@ -5,6 +5,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+pub mod background_scan;
 pub mod helper;
 mod profile;
 pub mod tools;

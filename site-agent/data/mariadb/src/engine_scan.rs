@@ -1,15 +1,11 @@
 //! Warns of tables that do not use `InnoDB`. After a restart, the first read of a MEMORY table
 //! logs a `TRUNCATE`, which makes a standby diverge.
 
-use std::time::Duration;
-
 use tierce_driver_api::Result;
+use tierce_driver_api::background_scan::ScanState;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
 
-use crate::background_scan::ScanState;
 use crate::session::Session;
-
-pub(crate) const SCAN_INTERVAL: Duration = Duration::from_mins(1);
 
 /// These columns come from the definitions, so the server opens no table. It skips a locked one.
 const QUERY: &str = "set statement max_statement_time = 60, lock_wait_timeout = 0 for

@@ -2,7 +2,6 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
-mod background_scan;
 mod definition_scan;
 mod engine_scan;
 mod filters;
@@ -33,6 +32,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use tierce_driver_api::background_scan::{BackgroundScan, ScanSchedule};
 use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until, write_file};
 use tierce_driver_api::{
@@ -43,7 +43,6 @@ use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::background_scan::{BackgroundScan, run_scan};
 use crate::foreign::DomainCheck;
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
@@ -58,6 +57,28 @@ const ROW_CACHE_FILE: &str = "tierce.row";
 /// The whole check has 10 s, and many tables must not hide its other results.
 const DEFINITION_CHECK_LIMIT: Duration = Duration::from_secs(3);
 const PRIVILEGE_CHECK_LIMIT: Duration = Duration::from_secs(1);
+
+/// The timeout outlasts the limit of the query. The long pause after it bounds the number of
+/// sessions that a lock blocks beyond the timeout.
+const ENGINE_SCAN: ScanSchedule = ScanSchedule {
+    timeout: Duration::from_secs(70),
+    pause_factor: 12,
+    min_pause: Duration::from_mins(1),
+    max_pause: Duration::MAX,
+};
+const PRIVILEGE_SCAN: ScanSchedule =
+    ScanSchedule { min_pause: Duration::from_secs(5), ..ENGINE_SCAN };
+
+/// Runs `scan` once, in a new session.
+async fn run_scan(
+    settings: Settings,
+    scan: impl AsyncFnOnce(&mut Session) -> Result<Option<String>>,
+) -> Result<Option<String>> {
+    let mut session = Box::pin(Session::connect(&settings.socket, &settings.user)).await?;
+    let warning = Box::pin(scan(&mut session)).await?;
+    session.close().await;
+    Ok(warning)
+}
 
 #[derive(Default)]
 struct CachedOptions {
@@ -201,11 +222,8 @@ impl Mariadb {
     }
 
     async fn observe_server(&self, session: &mut Session) -> Result<StoreObservation> {
-        self.process.borrow_mut().privilege_scan.start_if_due(
-            &self.settings,
-            privileges::SCAN_INTERVAL,
-            privileges::read_warning,
-        );
+        let scan = run_scan(self.settings.clone(), privileges::read_warning);
+        self.process.borrow().privilege_scan.start_if_due(PRIVILEGE_SCAN, scan);
         let mut status = self.read_status(session).await?;
         // This cannot wait for `reconcile`. After a failure, the poll still drops the standby.
         let _ = self.restore_semi_sync(session, &status).await;
@@ -320,7 +338,7 @@ impl Driver for Mariadb {
         let options = self.settings.read_options().await?;
         let mut problems = BTreeSet::from_iter(options.boot_problem().map(str::to_owned));
         problems.extend(options.filter_problem());
-        let scan = Box::pin(run_scan(&self.settings, privileges::read_warning));
+        let scan = Box::pin(run_scan(self.settings.clone(), privileges::read_warning));
         if let Ok(Ok(warning)) = tokio::time::timeout(PRIVILEGE_CHECK_LIMIT, scan).await {
             problems.extend(warning);
         }
@@ -362,11 +380,8 @@ impl Driver for Mariadb {
                 let mut process = self.process.borrow_mut();
                 // The driver may have restarted since `synchronize`.
                 process.requires_semi_sync |= status.semi_sync.delays_commits;
-                process.engine_scan.start_if_due(
-                    &self.settings,
-                    engine_scan::SCAN_INTERVAL,
-                    engine_scan::read_warning,
-                );
+                let scan = run_scan(self.settings.clone(), engine_scan::read_warning);
+                process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
             // A failure here must not prevent the repairs below.
             let outcome = primary::end_blocking_seeds(session)

@@ -1,13 +1,10 @@
 //! Warns of privileges that the driver's account lacks. An open session keeps the global
 //! privileges and the role of its login, so only a new one shows what the next login gets.
 
-use std::time::Duration;
-
 use tierce_driver_api::Result;
 
 use crate::session::{Session, quote};
 
-pub(crate) const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The ledger would cut a warning with a longer list of privileges.
 const MAX_LIST_LENGTH: usize = 100;
 

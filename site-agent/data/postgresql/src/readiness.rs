@@ -2,16 +2,17 @@
 //!
 //! Open sessions outlive a change of a password or of `pg_hba.conf`, so only a new login shows one.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use tierce_driver_api::Result;
+use tierce_driver_api::background_scan::{BackgroundScan, ScanSchedule};
 use tierce_driver_api::tools::blocking;
 use tierce_ticket::data::{StandbyName, WarningKind};
 use tierce_ticket::ids::CopyName;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::check::{
     NEEDS_ALTER_SYSTEM, find_latent_problems, find_mode_problem, find_unlogged_table_problem,
@@ -36,59 +37,37 @@ pub(crate) struct LoginCheck {
     peers: BTreeSet<CopyName>,
 }
 
-const SCAN_TIMEOUT: Duration = Duration::from_mins(1);
-const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(20);
-/// The pause after a scan of many files is this many times as long as the scan.
-const SCAN_PAUSE_FACTOR: u32 = 100;
+const SCAN_SCHEDULE: ScanSchedule = ScanSchedule {
+    timeout: Duration::from_mins(1),
+    pause_factor: 100,
+    min_pause: Duration::from_secs(20),
+    max_pause: Duration::from_mins(5),
+};
 
 /// The search for unlogged tables. It lists all files, so it has a task and a session of its own.
 #[derive(Debug, Default)]
 pub(crate) struct UnloggedTableScan {
-    /// Also set during the pause after a scan.
-    has_task: Cell<bool>,
+    background: BackgroundScan,
     /// Kept between scans, because each login starts a process.
     session: RefCell<Option<Session>>,
-    problem: RefCell<Option<String>>,
-    has_failed: Cell<bool>,
-    failure_warning: RefCell<Option<String>>,
-}
-
-impl UnloggedTableScan {
-    /// A single failure is normal during a restart. No failure hides a table that was found.
-    fn record(&self, result: Result<Option<String>>) {
-        let had_failed = self.has_failed.replace(result.is_err());
-        let error = result.as_ref().err().filter(|_| had_failed);
-        self.failure_warning.replace(
-            error.map(|error| format!("the scan for unlogged tables keeps failing: {error:#}")),
-        );
-        if let Ok(problem) = result {
-            self.problem.replace(problem);
-        } else {
-            self.session.take(); // its statement may still run
-        }
-    }
 }
 
 impl Postgresql {
     /// Returns the last scan's result, and starts the next scan if it is due.
     fn poll_unlogged_table_scan(&self) -> Option<String> {
-        let scan = Rc::clone(&self.unlogged_table_scan);
-        let problem = scan.problem.borrow().clone();
-        if !self.params.may_discard_unlogged_tables && !scan.has_task.replace(true) {
-            let server = self.server.clone();
-            tokio::task::spawn_local(async move {
-                let started_at = Instant::now();
-                let query = async {
-                    let session = reuse_or_connect(&scan.session, server.connect()).await?;
-                    find_unlogged_table_problem(&session).await
-                };
-                scan.record(timeout(SCAN_TIMEOUT, query).await.unwrap_or_else(|e| Err(e.into())));
-                let pause = started_at.elapsed() * SCAN_PAUSE_FACTOR;
-                sleep(pause.clamp(MIN_SCAN_INTERVAL, Duration::from_mins(5))).await;
-                scan.has_task.set(false);
+        let background = &self.unlogged_table_scan.background;
+        if !self.params.may_discard_unlogged_tables {
+            let (scan, server) = (Rc::clone(&self.unlogged_table_scan), self.server.clone());
+            background.start_if_due(SCAN_SCHEDULE, async move {
+                let session = reuse_or_connect(&scan.session, server.connect()).await?;
+                // Only a success keeps the session, because a failed statement may still run.
+                scan.session.take();
+                let problem = find_unlogged_table_problem(&session).await?;
+                scan.session.replace(Some(session));
+                Ok(problem)
             });
         }
-        problem
+        background.state().warning.clone()
     }
 
     pub(crate) async fn report_readiness(
@@ -125,7 +104,8 @@ impl Postgresql {
         let directory = self.server.directory.clone();
         let layout = blocking(move || Ok(rejoin::layout_problems(&directory).pop())).await?;
         let latent = find_latent_problems(&self.operator_configuration()?).pop();
-        let scan_failure = self.unlogged_table_scan.failure_warning.borrow().clone();
+        let scan_failure = (self.unlogged_table_scan.background.state().repeated_error.as_ref())
+            .map(|error| format!("the scan for unlogged tables keeps failing: {error:#}"));
         self.set_warning(WarningKind::Promotion, obstacle);
         // Only the primary can repair that, and a standby would repeat its warning.
         let rewind =
@@ -179,20 +159,4 @@ pub(crate) fn parse_rejection(error: &str) -> Option<&str> {
         .iter()
         .any(|word| reason.contains(word))
         .then(|| reason.trim_start_matches("FATAL:").trim())
-}
-
-#[cfg(test)]
-mod tests {
-    use tierce_driver_api::anyhow;
-
-    use super::UnloggedTableScan;
-
-    #[test]
-    fn repeated_scan_failure_warns_until_a_success() {
-        let scan = UnloggedTableScan::default();
-        for (fails, warns) in [(true, false), (true, true), (false, false)] {
-            scan.record(if fails { Err(anyhow!("timeout")) } else { Ok(None) });
-            assert_eq!(scan.failure_warning.borrow().is_some(), warns);
-        }
-    }
 }

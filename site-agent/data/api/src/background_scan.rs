@@ -1,30 +1,30 @@
-//! Repeats a slow check in a session of its own, so that no poll and no action waits for it.
+//! Repeats a slow check in a task of its own, so that no poll and no action waits for it.
 
 use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use tierce_driver_api::{Error, Result};
+use anyhow::{Error, Result};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::session::Session;
-use crate::settings::Settings;
+#[derive(Clone, Copy, Debug)]
+pub struct ScanSchedule {
+    pub timeout: Duration,
+    /// The pause after a scan is this many times as long as the scan, which bounds its load.
+    pub pause_factor: u32,
+    pub min_pause: Duration,
+    pub max_pause: Duration,
+}
 
-/// Outlasts the limit of each scan's queries.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(70);
-/// The pause after a slow scan is this many times as long as the scan. That bounds the load of many
-/// tables, and the number of sessions that a lock blocks beyond the timeout.
-const SCAN_PAUSE_FACTOR: u32 = 12;
-
-#[derive(Default)]
-pub(crate) struct ScanState {
+#[derive(Debug, Default)]
+pub struct ScanState {
     /// The result of the last scan that has succeeded.
     pub warning: Option<String>,
     /// When a scan has last ended a warning.
     pub cleared_at: Option<Instant>,
     /// The error of the last scan, if the one before has failed too. A single failure is normal at
-    /// a full server.
+    /// a server that is full or restarts.
     pub repeated_error: Option<Error>,
     has_failed: bool,
 }
@@ -44,50 +44,42 @@ impl ScanState {
     }
 }
 
-/// Runs `scan` once, in a new session.
-pub(crate) async fn run_scan(
-    settings: &Settings,
-    scan: impl AsyncFnOnce(&mut Session) -> Result<Option<String>>,
-) -> Result<Option<String>> {
-    let mut session = Session::connect(&settings.socket, &settings.user).await?;
-    let warning = scan(&mut session).await?;
-    session.close().await;
-    Ok(warning)
-}
-
-#[derive(Default)]
-pub(crate) struct BackgroundScan {
-    task: Option<JoinHandle<()>>,
+#[derive(Debug, Default)]
+pub struct BackgroundScan {
+    /// Also runs during the pause after a scan.
+    task: RefCell<Option<JoinHandle<()>>>,
     state: Rc<RefCell<ScanState>>,
 }
 
 impl BackgroundScan {
-    pub(crate) fn start_if_due(
-        &mut self,
-        settings: &Settings,
-        interval: Duration,
-        scan: impl AsyncFnOnce(&mut Session) -> Result<Option<String>> + 'static,
+    /// Drops `scan` unless the last one and its pause are over. `scan` returns a warning, if any.
+    pub fn start_if_due(
+        &self,
+        schedule: ScanSchedule,
+        scan: impl Future<Output = Result<Option<String>>> + 'static,
     ) {
-        if self.task.as_ref().is_some_and(|task| !task.is_finished()) {
+        if self.task.borrow().as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let (settings, state) = (settings.clone(), Rc::clone(&self.state));
-        self.task = Some(spawn_local(async move {
+        let (scan, state) = (Box::pin(scan), Rc::clone(&self.state));
+        self.task.replace(Some(spawn_local(async move {
             let started_at = Instant::now();
-            let result = timeout(SCAN_TIMEOUT, Box::pin(run_scan(&settings, scan))).await;
+            let result = timeout(schedule.timeout, scan).await;
             state.borrow_mut().record(result.unwrap_or_else(|elapsed| Err(elapsed.into())));
-            sleep(interval.max(started_at.elapsed() * SCAN_PAUSE_FACTOR)).await;
-        }));
+            let pause = started_at.elapsed() * schedule.pause_factor;
+            sleep(pause.clamp(schedule.min_pause, schedule.max_pause)).await;
+        })));
     }
 
-    pub(crate) fn state(&self) -> Ref<'_, ScanState> {
+    /// The caller must not hold the result across an `await`.
+    pub fn state(&self) -> Ref<'_, ScanState> {
         self.state.borrow()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tierce_driver_api::anyhow;
+    use anyhow::anyhow;
 
     use super::ScanState;
 

@@ -10,7 +10,7 @@ use tierce_driver_api::{Context as _, Result, bail};
 use crate::Mariadb;
 use crate::status::{Columns, ServerStatus};
 
-const FILTERED_FILE: &str = "tierce.filtered";
+pub(crate) const FILTERED_FILE: &str = "tierce.filtered";
 
 /// Each column of the status with its harmless value. In lower case, most are options too.
 const REPLICATION_FILTERS: [(&str, &str); 14] = [

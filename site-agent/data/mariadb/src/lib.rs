@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod applier;
 mod definition_scan;
 mod engine_scan;
 mod filters;
@@ -108,7 +109,7 @@ pub struct Mariadb {
     cached_options: RefCell<CachedOptions>,
     process: RefCell<ServerProcess>,
     domain_check: Mutex<Option<DomainCheck>>,
-    is_filter_marker_pending: Cell<bool>,
+    is_filter_marker_pending: Rc<Cell<bool>>,
 }
 
 impl Mariadb {
@@ -309,7 +310,7 @@ impl Driver for Mariadb {
             cached_options: RefCell::default(),
             process: RefCell::default(),
             domain_check: Mutex::default(),
-            is_filter_marker_pending: Cell::default(),
+            is_filter_marker_pending: Rc::default(),
         })
     }
 
@@ -391,7 +392,9 @@ impl Driver for Mariadb {
             // After a restart, acknowledged commits may be only in the relay log. The copy cannot
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
-            if source.is_some_and(|source| !source.is_applying && source.error.is_empty()) {
+            if source.is_some_and(|source| !source.is_applying && source.error.is_empty())
+                && !Box::pin(self.resume_applier(&status)).await?
+            {
                 self.stop_following(session, None).await?;
             }
             // The operator lifts this for `mariadb-upgrade`. Open sessions keep the old value.

@@ -18,7 +18,7 @@ use crate::tools::RemoteServer;
 use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
 
 const READ_LOCK: &str = "flush no_write_to_binlog tables with read lock";
-const RELEASE_LOCK: &str = "do release_lock('tierce')";
+pub(crate) const RELEASE_LOCK: &str = "do release_lock('tierce')";
 const LOG_SENDERS: &str = "command = 'Binlog Dump'";
 pub(crate) const DISABLE_SEMI_SYNC: &str = "set global rpl_semi_sync_master_enabled = 0";
 /// The timeout is 31 years.
@@ -31,7 +31,7 @@ pub(crate) fn is_not_committing() -> String {
 }
 
 /// Any account can take a user lock, so this ends the sessions of others that hold or await it.
-async fn acquire_lock(session: &mut Session) -> Result<()> {
+pub(crate) async fn acquire_lock(session: &mut Session) -> Result<()> {
     let intruders = format!(
         "user <> {DRIVER_USER} and {}
         and (id = is_used_lock('tierce') or state = 'User lock' and info like '%_tierce_,%')",

@@ -83,6 +83,7 @@ impl Mariadb {
         }
         ensure!(status.source_count == 1, "it replicates from several sources");
         let name = quote(&source.name);
+        session.wait_for_applier_start().await?;
         session.run(&[DISABLE_SEMI_SYNC, &format!("stop slave {name} io_thread")]).await?;
         if source.is_delayed {
             // The applier starts again below, without its delay.
@@ -160,6 +161,12 @@ impl Mariadb {
     /// The connection is named after the upstream copy.
     pub(crate) async fn start_following(&self, session: &mut Session, peer: &Peer) -> Result<()> {
         let source_options = self.read_source_options(&peer.address).await?;
+        let status = self.read_status(session).await?;
+        if status.source.as_ref().is_some_and(|source| source.name == peer.name.as_str())
+            && Box::pin(self.resume_applier(&status)).await?
+        {
+            return Ok(());
+        }
         self.stop_following(session, None).await?;
         let status = self.read_status(session).await?;
         ensure!(!status.was_filtered, SKIPPED_EVENTS_PROBLEM);

@@ -248,6 +248,8 @@ pub(crate) struct ReplicationSource {
     pub is_applying: bool,
     /// The connection has been active since its creation or the server's start.
     pub has_run: bool,
+    /// The receiver is connected, and acknowledges commits.
+    pub is_receiving: bool,
     pub is_streaming: bool,
     pub uses_gtid: bool,
     /// `MASTER_DELAY` is set.
@@ -266,6 +268,8 @@ impl ReplicationSource {
     fn parse(columns: &Columns) -> Result<Self> {
         let errors = ["Last_SQL_Error", "Last_IO_Error"].map(|name| columns.text(name));
         let is_applying = columns.text("Slave_SQL_Running") == "Yes";
+        let is_receiving = columns.text("Slave_IO_Running") == "Yes"
+            && columns.text("Rpl_semi_sync_slave_status") == "ON";
         let is_rejected = columns.text("Last_IO_Errno") == "1236";
         Ok(Self {
             name: columns.text("Connection_name").to_owned(),
@@ -273,9 +277,8 @@ impl ReplicationSource {
             has_run: is_applying
                 || columns.text("Slave_IO_Running") == "Yes"
                 || columns.text("Executed_log_entries") != "0",
-            is_streaming: is_applying
-                && columns.text("Slave_IO_Running") == "Yes"
-                && columns.text("Rpl_semi_sync_slave_status") == "ON",
+            is_receiving,
+            is_streaming: is_applying && is_receiving,
             uses_gtid: columns.text("Using_Gtid") != "No",
             is_delayed: !matches!(columns.text("SQL_Delay"), "" | "0"),
             received: GtidPosition::parse(columns.text("Gtid_IO_Pos"))?,

@@ -180,6 +180,25 @@ fn delayed_standby_must_follow_again() {
 }
 
 #[test]
+fn applier_starts_alone_only_beside_a_healthy_receiver() {
+    let stopped = "Slave_SQL_Running=No;Slave_IO_Running=Yes;Rpl_semi_sync_slave_status=ON";
+    for (changes, is_intact) in [
+        ("", true),
+        ("Slave_IO_Running=No", false),
+        ("Rpl_semi_sync_slave_status=OFF", false),
+        ("Last_SQL_Error=duplicate key", false),
+        ("SQL_Delay=3600", false),
+        ("Using_Gtid=No", false),
+        ("Skip_Counter=1", false),
+        ("logged=0-2-50", false),
+    ] {
+        let columns = parse_columns(&format!("{PRIMARY};{STANDBY};{stopped};{changes}"));
+        let status = ServerStatus::parse(&columns).unwrap();
+        assert_eq!(status.intact_source().is_some(), is_intact, "{changes}");
+    }
+}
+
+#[test]
 fn observation_shows_load_duplicates_and_the_received_log() {
     assert_eq!(observe("Threads_connected=9").unwrap().health, StoreHealth::Busy);
     assert_eq!(observe("Host=rome|rome").unwrap().duplicate_replicas.len(), 1);

@@ -378,12 +378,18 @@ impl Driver for Valkey {
         }
         let library = library_source(&TimelineMarker { system_id, timeline, fork }.encode());
         let stops_writes = if status.stops_writes_on_save_error { "yes" } else { "no" };
+        let load = command("FUNCTION LOAD REPLACE", &[&library]);
         // A server with full memory or a failed snapshot would refuse the function.
         let promotion = [
             command("REPLICAOF NO ONE", &[]),
             command("CONFIG SET min-replicas-to-write 0 maxmemory 0", &[]),
             command("CONFIG SET stop-writes-on-bgsave-error no", &[]),
-            command("FUNCTION LOAD REPLACE", &[&library]),
+            // The stream begins with a `SELECT`, and a standby that stops after it looks diverged.
+            // A transaction includes it, but only one with several writes is replicated as such.
+            command("MULTI", &[]),
+            load.clone(),
+            load,
+            command("EXEC", &[]),
             command("CONFIG SET stop-writes-on-bgsave-error", &[stops_writes]),
             set_limit,
         ];

@@ -138,8 +138,8 @@ impl Valkey {
             command(FORBID_SKIPPING, &[]),
             command("REPLICAOF", &[host, port]),
         ];
-        // A paused server applies only the `SELECT` before the marker. It is then beyond the fork
-        // on its old timeline, which looks like a divergence.
+        // A paused Redis 7.0 applies only the `SELECT` before the marker. It is then beyond the
+        // fork on its old timeline, which looks like a divergence.
         local.unpause().await;
         local.send(&commands).await
     }

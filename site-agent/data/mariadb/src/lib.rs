@@ -9,6 +9,7 @@ mod filters;
 mod foreign;
 mod primary;
 mod privileges;
+mod read_only_admins;
 mod rejoin;
 mod session;
 mod settings;
@@ -384,6 +385,8 @@ impl Driver for Mariadb {
                 let scan = run_scan(self.settings.clone(), engine_scan::read_warning);
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
+            // Status names an account that keeps the privilege, as during a backup's lock.
+            let _ = Box::pin(read_only_admins::revoke(session, &self.settings.user)).await;
             // A failure here must not prevent the repairs below.
             let outcome = primary::end_blocking_seeds(session)
                 .await

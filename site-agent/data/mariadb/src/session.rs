@@ -317,9 +317,18 @@ impl Session {
         Ok(status)
     }
 
+    /// Returns the SQL after `from` that selects the clients who can write on a standby.
+    pub(crate) fn read_only_admins(driver_user: &str) -> String {
+        format!(
+            "mysql.global_priv where json_value(priv, '$.access') & 1 << 33
+            and not (host = 'localhost' and user in ('root', {}))",
+            quote(driver_user)
+        )
+    }
+
     /// Returns the first setting or account that endangers the copy.
     pub(crate) async fn find_problem(&mut self, copy: &str, user: &str) -> Result<Option<String>> {
-        let (copy, user) = (quote(copy), quote(user));
+        let (copy, admins) = (quote(copy), Self::read_only_admins(user));
         let query = format!(
             "select coalesce(case
             when not (@@log_bin and @@log_slave_updates and @@gtid_strict_mode)
@@ -335,9 +344,9 @@ impl Session {
             when @@event_scheduler = 'ON'
             then 'event_scheduler must be off: events write on a standby'
             end, (select
-                concat(user, '@', host, ' can write on a standby: revoke its READ_ONLY ADMIN')
-                from mysql.global_priv where json_value(priv, '$.access') & 1 << 33
-                and not (host = 'localhost' and user in ('root', {user})) limit 1)) problem"
+                concat(concat_ws('@', user, nullif(host, '')),
+                    ' can write on a standby: revoke its READ_ONLY ADMIN')
+                from {admins} limit 1)) problem"
         );
         // A GRANT that waits for a lost standby locks the accounts, and the poll must go on then.
         let answer = self.query_for(Duration::from_millis(500), &query).await?;

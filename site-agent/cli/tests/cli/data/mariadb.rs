@@ -189,8 +189,8 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     assert!(scenario.run_tierce_checked(PARIS, "tickets reseed db").contains("is saved in"));
     scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
-    scenario.run_database_statement(ROME, "create user app; grant all on *.* to app");
-    scenario.wait_for_status_text(ROME, "revoke its READ_ONLY ADMIN");
+    scenario.run_database_statement(ROME, "grant read_only admin on *.* to public");
+    scenario.wait_for_status_text(ROME, "PUBLIC can write on a standby");
     assert_filtered_standby_is_not_promoted(&scenario);
 }
 

@@ -265,22 +265,18 @@ impl ServerStatus {
         if self.has_blocking_save_error {
             return Some("it refuses all writes (MISCONF), because it cannot save; see its log");
         }
-        // A promotion can add a little to a full cache's limit, which must not bar the way back.
-        let tolerated = self.max_memory..=self.max_memory.saturating_add(self.max_memory / 8);
-        (!tolerated.contains(&self.inherited_max_memory(primary_limit)))
+        (self.inherited_max_memory(primary_limit) != self.max_memory)
             .then_some("its data exceeds its limit, which a failover overrides; raise maxmemory")
     }
 
-    /// Returns a limit that holds all data, because the primary may have raised its own since
-    /// `primary_limit` was read. The headroom grows with the excess, so a full cache that merely
-    /// needs a little more memory than its primary keeps about the same limit.
+    /// Data far above the primary's last known limit shows that the limit has grown since. The
+    /// margin allows for a standby that stores the same keys in more memory than its primary.
     pub(crate) fn max_memory_for_promotion(&self, primary_limit: Option<u64>) -> u64 {
         let limit = self.inherited_max_memory(primary_limit);
-        let excess = self.counted_memory.saturating_sub(self.client_memory).saturating_sub(limit);
-        if limit == 0 || excess == 0 {
-            return limit;
-        }
-        self.counted_memory.saturating_add(excess.min(self.counted_memory / 8))
+        let add_margin = |bytes: u64| bytes.saturating_add(bytes / 8);
+        let data = self.counted_memory.saturating_sub(self.client_memory);
+        let is_outdated = limit != 0 && data > add_margin(limit);
+        if is_outdated { add_margin(self.counted_memory) } else { limit }
     }
 
     /// Returns `primary_limit` if the server's own, smaller one would evict keys or refuse writes.

@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::iter::once;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
@@ -32,8 +33,8 @@ const MAX_LATER_SEGMENTS: usize = 2;
 pub(crate) enum LogTail {
     /// Nothing, or the beginning of one record, which belongs to no acknowledged commit.
     Complete,
-    /// An intact record that the server has received.
-    Unreplayed,
+    /// A record up to `end` that looks intact, and that the server should replay.
+    Unreplayed { end: Lsn },
     /// The log has reached at least `end`, but a replay cannot get there.
     Damaged { end: Lsn },
 }
@@ -71,59 +72,79 @@ impl WalScan {
     pub(crate) fn classify_tail(&mut self, received: Lsn) -> LogTail {
         let is_cut =
             received.0 <= self.end || self.is_next_record_cut_at(received).unwrap_or(false);
-        let is_intact = matches!(self.read_record(self.end), Ok(Some(_)));
-        match (is_cut, is_intact) {
-            (false, true) => LogTail::Unreplayed,
-            (false, false) => LogTail::Damaged { end: received },
-            (true, true) => LogTail::Complete,
-            (true, false) => self
-                .find_record_behind_gap()
-                .map_or(LogTail::Complete, |end| LogTail::Damaged { end }),
+        let known_end = if is_cut { self.find_record_on_later_page() } else { Some(received) };
+        match (self.read_record(self.end).unwrap_or(None), known_end) {
+            (Some((_, end, _)), Some(_)) => LogTail::Unreplayed { end: Lsn(end) },
+            (Some(_), None) => LogTail::Complete,
+            (None, _) => match known_end.or_else(|| self.find_successor_on_same_page()) {
+                Some(end) => LogTail::Damaged { end },
+                None => LogTail::Complete,
+            },
         }
     }
 
+    /// Returns the end of an intact record that directly follows the invalid one at the end.
+    fn find_successor_on_same_page(&mut self) -> Option<Lsn> {
+        let WalLayout { alignment, page_size, .. } = self.layout;
+        let page_start = self.end - self.end % page_size;
+        let start = self.end.max(page_start + self.header_bytes(page_start));
+        let page = self.read_page(page_start).ok()??;
+        let length = u32::from_ne_bytes(field(page, (start - page_start) as usize).ok()?);
+        let next = (start + u64::from(length)).next_multiple_of(alignment.get());
+        (next < page_start + page_size.get()).then_some(())?;
+        self.find_record_linked_to(next, start..start + 1)
+    }
+
     /// Returns the end of an intact record, which shows that the log once went on.
-    fn find_record_behind_gap(&mut self) -> Option<Lsn> {
+    fn find_record_on_later_page(&mut self) -> Option<Lsn> {
         let WalLayout { page_size, segment_size, .. } = self.layout;
         let names = list_stems(&self.folder, "").unwrap_or_default();
+        let next_page = (self.end + 1).next_multiple_of(page_size.get());
         let later_segments = names
             .iter()
             .filter_map(|name| Lsn::from_segment_file(name, segment_size.get()))
-            .filter(|&(timeline, start)| timeline == self.timeline && start.0 > self.end)
+            .filter(|&(timeline, start)| timeline == self.timeline && start.0 > next_page)
             .map(|(_, start)| start.0)
             .take(MAX_LATER_SEGMENTS);
-        let starts: Vec<_> = once(self.end - self.end % page_size).chain(later_segments).collect();
+        let starts: Vec<_> = once(next_page).chain(later_segments).collect();
         for start in starts {
             let segment_end = (start + 1).next_multiple_of(segment_size.get());
             let mut missing_pages = 0;
             for page_start in (start..segment_end).step_by(page_size.get() as usize) {
-                let Some(candidates) = self.find_record_candidates(page_start) else {
-                    missing_pages += 1;
-                    if missing_pages > MAX_GAP_PAGES {
-                        break;
+                match self.find_first_record_offset(page_start) {
+                    None if missing_pages == MAX_GAP_PAGES => break,
+                    None => missing_pages += 1,
+                    Some(offset) if offset >= page_start + page_size.get() => {}
+                    Some(offset) => {
+                        if let Some(end) = self.find_record_linked_to(offset, self.end..page_start)
+                        {
+                            return Some(end);
+                        }
                     }
-                    continue;
-                };
-                let read = |offset| self.read_record(offset).ok().flatten();
-                if let Some((_, end, _)) = candidates.into_iter().find_map(read) {
-                    return Some(Lsn(end));
                 }
             }
         }
         None
     }
 
-    /// Returns the offsets at which a header would link to a record behind the end. The old
-    /// records in a recycled segment link to earlier ones.
-    fn find_record_candidates(&mut self, page_start: u64) -> Option<Vec<u64>> {
-        let (end, alignment) = (self.end, self.layout.alignment.get() as usize);
+    /// Only this offset is sure to be no row's data, which could imitate a record. It lies behind
+    /// the page if one record fills that.
+    ///
+    /// Returns `None` for a page of another timeline. A standby renames the segments of an
+    /// abandoned one, and their addresses can stay valid.
+    fn find_first_record_offset(&mut self, page_start: u64) -> Option<u64> {
+        let (timeline, first) = (self.timeline, page_start + self.header_bytes(page_start));
         let page = self.read_page(page_start).ok()??;
-        let links_behind_end = |&index: &usize| {
-            let link = field(page, index + 8).map_or(0, u64::from_ne_bytes);
-            (end..page_start + index as u64).contains(&link)
-        };
-        let indexes = (0..page.len()).step_by(alignment).filter(links_behind_end);
-        Some(indexes.map(|index| page_start + index as u64).collect())
+        let number = |index| field(page, index).ok().map(u32::from_ne_bytes);
+        let offset = first + u64::from(number(16)?);
+        (number(4)? == timeline).then(|| offset.next_multiple_of(self.layout.alignment.get()))
+    }
+
+    /// Returns the end of the record at `offset`, if it is intact and its predecessor begins in
+    /// `predecessors`. That rules out the old records of a recycled segment.
+    fn find_record_linked_to(&mut self, offset: u64, predecessors: Range<u64>) -> Option<Lsn> {
+        let (_, end, record) = self.read_record(offset).ok()??;
+        predecessors.contains(&u64::from_ne_bytes(field(&record, 8).ok()?)).then_some(Lsn(end))
     }
 
     /// True if the log up to `limit` is only the beginning of one record. It checks the record's
@@ -247,6 +268,7 @@ mod tests {
 
     const PAGE_BYTES: usize = 128;
     const SEGMENT_BYTES: usize = 1024;
+    const TIMELINE: u32 = 2;
     const INSERT: (u8, u8) = (10, 0x00);
 
     /// The beginning of a log. A segment that has only zeros is missing.
@@ -267,7 +289,9 @@ mod tests {
                 let offset = self.bytes.len();
                 if offset.is_multiple_of(PAGE_BYTES) {
                     let remaining = RECORD_HEADER_BYTES + body.len() - index;
-                    self.bytes.extend([[0; 8], (offset as u64).to_ne_bytes()].concat());
+                    let remaining = if index == 0 { 0 } else { remaining };
+                    self.bytes.extend([[0; 4], TIMELINE.to_ne_bytes()].concat());
+                    self.bytes.extend((offset as u64).to_ne_bytes());
                     self.bytes.extend(u32::try_from(remaining).unwrap().to_ne_bytes());
                     self.bytes.resize(
                         offset + if offset.is_multiple_of(SEGMENT_BYTES) { 40 } else { 24 },
@@ -296,7 +320,7 @@ mod tests {
             bytes.resize(bytes.len().next_multiple_of(SEGMENT_BYTES), 0);
             for (index, bytes) in bytes.chunks(SEGMENT_BYTES).enumerate() {
                 let start = Lsn((index * SEGMENT_BYTES) as u64);
-                let name = start.segment_file(1, SEGMENT_BYTES as u64);
+                let name = start.segment_file(TIMELINE, SEGMENT_BYTES as u64);
                 if bytes.iter().any(|&byte| byte != 0) {
                     std::fs::write(folder.path().join(name), bytes).unwrap();
                 }
@@ -304,7 +328,7 @@ mod tests {
             let [alignment, page_size, segment_size] = [8, PAGE_BYTES, SEGMENT_BYTES]
                 .map(|size| std::num::NonZeroU64::new(size as u64).unwrap());
             let layout = WalLayout { alignment, page_size, segment_size };
-            read(&mut WalScan::starting_at(folder.path().into(), layout, 1, start)).unwrap()
+            read(&mut WalScan::starting_at(folder.path().into(), layout, TIMELINE, start)).unwrap()
         }
 
         fn scan(&self) -> Option<Lsn> {
@@ -323,7 +347,8 @@ mod tests {
             let start = log.append(INSERT, &vec![1; first_length]);
             let end = log.append(INSERT, &[1; 256]);
             for limit in start.0..end.0 + 40 {
-                let expected = if limit < end.0 { LogTail::Complete } else { LogTail::Unreplayed };
+                let expected =
+                    if limit < end.0 { LogTail::Complete } else { LogTail::Unreplayed { end } };
                 assert_eq!(log.classify(start, limit), expected, "{first_length} {limit}");
             }
             *log.bytes.last_mut().unwrap() ^= 1;
@@ -358,6 +383,32 @@ mod tests {
             log.bytes[usize::try_from(start.0).unwrap()..][first..][..count].fill(0);
             let tail = log.classify(start, 0);
             assert!(matches!(tail, LogTail::Damaged { end } if end > start), "{count}: {tail:?}");
+        }
+    }
+
+    #[test]
+    fn successor_shows_damage_in_the_last_page() {
+        let mut log = Log::default();
+        let damaged_end = log.append(INSERT, &[1; 8]);
+        let end = log.append(INSERT, &[1; 8]);
+        log.bytes[usize::try_from(damaged_end.0).unwrap() - 1] = 0;
+        assert_eq!(log.classify(Lsn(0), 0), LogTail::Damaged { end });
+    }
+
+    #[test]
+    fn later_pages_count_only_on_the_same_timeline() {
+        let mut log = Log::default();
+        let start = log.append(INSERT, &[1; 8]);
+        let end = log.append(INSERT, &[1; 8]);
+        while log.bytes.len() < 3 * SEGMENT_BYTES {
+            log.append(INSERT, &[1; 16]);
+        }
+        assert_eq!(log.classify(start, 0), LogTail::Unreplayed { end });
+        for page in log.bytes.chunks_mut(PAGE_BYTES).skip(1) {
+            page[4..8].copy_from_slice(&(TIMELINE - 1).to_ne_bytes());
+        }
+        for offset in (start.0..PAGE_BYTES as u64).step_by(8) {
+            assert_eq!(log.classify(Lsn(offset), offset), LogTail::Complete, "{offset}");
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tierce_driver_api::tools::write_file;
-use tierce_driver_api::{Result, ensure};
+use tierce_driver_api::{Result, bail, ensure};
 use tokio::time::sleep;
 
 use crate::conf_file::{self, AUTO_CONF, Configuration, format_line, parse_line};
@@ -101,13 +101,14 @@ async fn try_repair(server: &LocalServer, session: &Session) -> Result<()> {
     }
     for _ in 0..MAX_REPAIRS {
         let Some(error) = query_error(session).await? else { break };
-        let has_hidden_files = existing_path(&error.message, "directory").is_some();
-        ensure!(!has_hidden_files, "the settings in that directory would be lost");
+        if let Some(directory) = existing_path(&error.message, "directory") {
+            bail!("{} is unreadable, and its settings would be lost", directory.display());
+        }
         // Disabling the `include_dir` of an unreadable file would also disable its neighbours.
         if let Some(file) = existing_path(&error.message, "file") {
             let saved = file.with_extension("conf.unreadable");
             let note = format!("see {}\n", saved.display());
-            ensure!(fs::symlink_metadata(&saved).is_err(), "an earlier file is in the way");
+            ensure!(fs::symlink_metadata(&saved).is_err(), "{} is in the way", saved.display());
             tierce_sys::fs::rename_durably(&file, &saved)?;
             let written =
                 write_file(&file, disable_line(note.as_bytes(), 1, &file, &running)).await;
@@ -118,7 +119,8 @@ async fn try_repair(server: &LocalServer, session: &Session) -> Result<()> {
             written?;
         } else {
             let change = |text: &[u8]| disable_line(text, error.line, &error.file, &running);
-            ensure!(conf_file::edit(&error.file, change).await?, "the line is gone");
+            let is_changed = conf_file::edit(&error.file, change).await?;
+            ensure!(is_changed, "{} has no line {}", error.file.display(), error.line);
         }
     }
     Ok(())

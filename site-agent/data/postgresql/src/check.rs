@@ -145,12 +145,15 @@ impl Postgresql {
             problems.push(format!("{user} must be able to write Tierce's settings into {folder}"));
         }
         problems.extend(self.find_configuration_error().await);
-        if let Ok(session) = self.server.connect().await {
+        // A check must change no file, and a session would then need a temporary rule.
+        let login_error = self.find_local_login_error().await;
+        let session = if login_error.is_none() { self.server.connect().await.ok() } else { None };
+        if let Some(session) = &session {
             problems.extend(session.find_hba_error().await);
         }
-        problems.extend(self.find_local_login_error().await);
+        problems.extend(login_error);
         problems.extend(self.find_remote_login_error(self.spec.other_copies()).await);
-        if let Ok(session) = self.server.connect().await
+        if let Some(session) = session
             && !session.query_bool("pg_is_in_recovery()").await?
         {
             problems.extend(ServerStatus::query(&session).await?.find_subscription_problem());

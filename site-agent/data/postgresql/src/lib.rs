@@ -11,6 +11,7 @@ mod conf_file;
 pub mod control;
 pub mod fallback;
 mod fork_segment;
+mod hba_bypass;
 pub mod lsn;
 mod maintenance_db;
 pub mod observe;

@@ -118,7 +118,7 @@ impl Postgresql {
 
     /// A server that is stopped or full has no such error.
     pub(crate) async fn find_local_login_error(&self) -> Option<String> {
-        let error = self.server.connect().await.err()?;
+        let error = Session::check_login(&self.server).await.err()?;
         let user = &self.server.user;
         error
             .is::<LoginRejected>()

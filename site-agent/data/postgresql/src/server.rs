@@ -10,6 +10,7 @@ use tierce_driver_api::{Context as _, HelperClient, Profile, Result, StoreSpec};
 
 use crate::conf_file::{self, AUTO_CONF};
 use crate::control::{ControlData, LockFile, PostmasterStatus};
+use crate::hba_bypass::HbaBypass;
 use crate::lsn::history_file;
 use crate::session::{ConnectionRefused, Session, SessionKind};
 
@@ -27,6 +28,7 @@ pub struct LocalServer {
     pub home: PathBuf,
     pub user: String,
     pub helper: HelperClient,
+    pub(crate) hba_bypass: HbaBypass,
     programs: Option<PathBuf>,
 }
 
@@ -55,7 +57,8 @@ impl LocalServer {
         let Profile { directory, user, .. } = Self::profile(spec)?;
         let (user, programs) = (Account::resolve(&user)?.name, spec.param("programs"));
         let programs = programs.map(PathBuf::from);
-        Ok(Self { home: directory.clone(), directory, user, helper, programs })
+        let hba_bypass = HbaBypass::default();
+        Ok(Self { home: directory.clone(), directory, user, helper, hba_bypass, programs })
     }
 
     /// The same server with its data in another place.

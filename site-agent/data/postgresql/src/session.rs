@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::str::FromStr;
 use std::time::Duration;
 
+use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
 use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{Context as _, Error, Result, anyhow, bail, ensure};
@@ -18,6 +19,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::control::LockFile;
+use crate::hba_bypass::AccessDenied;
 use crate::server::LocalServer;
 
 /// The search path keeps a plain role's function or operator from replacing a built-in one. The
@@ -27,6 +29,8 @@ const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=0 
     -c max_parallel_workers_per_gather=0";
 const SUPERUSER_OPTIONS: &str = "-c log_statement=none -c log_duration=off \
     -c log_min_duration_statement=-1 -c log_replication_commands=off";
+
+const NO_LOCK_FILE: &str = "PostgreSQL has no postmaster.pid";
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(8);
@@ -106,16 +110,54 @@ impl Session {
         Self::log_in(server, SessionKind::Ordinary, "postgres", "").await
     }
 
+    /// Fails if `pg_hba.conf` itself does not admit the driver.
+    pub(crate) async fn check_login(server: &LocalServer) -> Result<()> {
+        let lock = server.lock_file().context(NO_LOCK_FILE)?;
+        let options = format!("{} {SUPERUSER_OPTIONS}", session_options(server));
+        let log_in = |name| Self::log_in_once(server, &lock, SessionKind::Ordinary, name, &options);
+        match log_in("postgres").await {
+            Err(error) if error.is::<DatabaseUnavailable>() => {
+                log_in("template1").await.map(drop).map_err(|_| error)
+            }
+            result => result.map(drop),
+        }
+    }
+
     async fn log_in(
         server: &LocalServer,
         kind: SessionKind,
         database: &str,
         options: &str,
     ) -> Result<Self> {
-        let lock = server.lock_file().context("PostgreSQL has no postmaster.pid")?;
+        let lock = server.lock_file().context(NO_LOCK_FILE)?;
+        let (bypass, postmaster) = (&server.hba_bypass, Pid::from_raw(lock.pid));
+        let log_in = async || Self::log_in_once(server, &lock, kind, database, options).await;
+        match log_in().await {
+            // A signal to a number below 1 would reach other processes.
+            result if lock.pid < 1 => result,
+            Err(error) if error.is::<AccessDenied>() => {
+                let retry = bypass.log_in(&server.directory, postmaster, &server.user, log_in);
+                Box::pin(retry).await.unwrap_or(Err(error))
+            }
+            Ok(session) => {
+                let hba_file = async || session.value("show hba_file").await;
+                let _ = bypass.remove_leftover(postmaster, hba_file).await; // the next login retries
+                Ok(session)
+            }
+            failure => failure,
+        }
+    }
+
+    async fn log_in_once(
+        server: &LocalServer,
+        lock: &LockFile,
+        kind: SessionKind,
+        database: &str,
+        options: &str,
+    ) -> Result<Self> {
         let user = &server.user;
         ensure!(!lock.socket_dir.is_empty(), "unix_socket_directories must not be empty");
-        let socket = connect_socket(&lock).await;
+        let socket = connect_socket(lock).await;
         let socket = socket.map_err(|error| ConnectionRefused(error.to_string()))?;
         let (stream, relayed) = duplex(1 << 16);
         tokio::spawn(relay(relayed, socket, kind));
@@ -266,10 +308,11 @@ fn classify_login_error(error: tokio_postgres::Error, user: &str) -> Error {
     if is_cut || matches!(code.get(..2), Some("25" | "53" | "57")) {
         return ConnectionRefused(describe(error).to_string()).into();
     }
-    let cause = if matches!(code, "3D000" | "55000") {
-        DatabaseUnavailable(describe(error).to_string()).into()
-    } else {
-        describe(error)
+    let cause = match code {
+        "3D000" | "55000" => DatabaseUnavailable(describe(error).to_string()).into(),
+        // The library fails without a code if it has no password, or lacks the server's method.
+        "" | "28000" | "28P01" => AccessDenied(format!("{:#}", describe(error))).into(),
+        _ => describe(error),
     };
     cause.context(LoginRejected(user.to_owned()))
 }
@@ -326,6 +369,7 @@ mod tests {
 
     #[tokio::test]
     async fn request_for_a_password_is_a_rejection() {
-        assert!(login_error(b"R\0\0\0\x08\0\0\0\x03").await.is::<LoginRejected>());
+        let error = login_error(b"R\0\0\0\x08\0\0\0\x03").await;
+        assert!(error.is::<LoginRejected>() && error.is::<AccessDenied>(), "{error:#}");
     }
 }

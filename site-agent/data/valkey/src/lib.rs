@@ -273,7 +273,8 @@ impl Driver for Valkey {
         if let Ok(password) = self.password().await {
             self.is_password_stale.set(session.rejects_password(&password).await);
         }
-        if let Ok(words) = session.find_forbidden_command().await {
+        let role_change_commands = ["CLIENT KILL TYPE normal", "CLIENT UNPAUSE"];
+        if let Ok(words) = session.find_forbidden_command(&role_change_commands).await {
             self.forbidden_command.set(words);
         }
         if status.evicts_as_standby {
@@ -380,19 +381,20 @@ impl Driver for Valkey {
         let stops_writes = if status.stops_writes_on_save_error { "yes" } else { "no" };
         let load = command("FUNCTION LOAD REPLACE", &[&library]);
         // A server with full memory or a failed snapshot would refuse the function.
-        let promotion = [
+        let mut promotion = vec![
             command("REPLICAOF NO ONE", &[]),
             command("CONFIG SET min-replicas-to-write 0 maxmemory 0", &[]),
             command("CONFIG SET stop-writes-on-bgsave-error no", &[]),
+        ];
+        if matches!(session.find_forbidden_command(&["MULTI", "EXEC"]).await, Ok(None)) {
             // The stream begins with a `SELECT`, and a standby that stops after it looks diverged.
             // A transaction includes it, but only one with several writes is replicated as such.
-            command("MULTI", &[]),
-            load.clone(),
-            load,
-            command("EXEC", &[]),
-            command("CONFIG SET stop-writes-on-bgsave-error", &[stops_writes]),
-            set_limit,
-        ];
+            promotion.extend([command("MULTI", &[]), load.clone(), load, command("EXEC", &[])]);
+        } else {
+            promotion.push(load);
+        }
+        promotion.push(command("CONFIG SET stop-writes-on-bgsave-error", &[stops_writes]));
+        promotion.push(set_limit);
         session.send(&promotion).await
     }
 

@@ -44,8 +44,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Sends one packet, so that no client's command runs in between. `MULTI` would be refused when
-    /// the memory is full.
+    /// Sends one packet, so that no client's command runs in between. A transaction would not do:
+    /// the server may forbid it, and refuses to queue its commands when the memory is full.
     async fn exchange(&self, commands: &[Cmd]) -> Result<Vec<Value>> {
         let mut pipeline = Pipeline::new();
         for command in commands {
@@ -70,9 +70,12 @@ impl Session {
         let _ = self.send(&[command("CLIENT UNPAUSE", &[])]).await;
     }
 
-    /// Checks the commands that only a change of role needs, without running them.
-    pub(crate) async fn find_forbidden_command(&self) -> Result<Option<&'static str>> {
-        for words in ["CLIENT KILL TYPE normal", "CLIENT UNPAUSE"] {
+    /// Checks the commands without running them.
+    pub(crate) async fn find_forbidden_command(
+        &self,
+        commands: &[&'static str],
+    ) -> Result<Option<&'static str>> {
+        for &words in commands {
             let dry_run = command(&format!("ACL DRYRUN default {words}"), &[]);
             let reply: redis::RedisResult<String> = dry_run.query_async(&mut self.0.clone()).await;
             match reply {

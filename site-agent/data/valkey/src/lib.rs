@@ -42,17 +42,20 @@ const FORBID_EVICTION: &str = "CONFIG SET replica-ignore-maxmemory yes";
 /// By default, a standby skips a command of its primary that fails, and still advances its offset.
 const FORBID_SKIPPING: &str = "CONFIG SET propagation-error-behavior panic-on-replicas";
 
-fn detach_commands() -> Vec<Cmd> {
-    vec![
-        command(FOLLOW_NOBODY, &[]),
-        command(BLOCK_WRITES, &["replica-read-only", "yes", "masteruser", ""]),
-    ]
+fn detach_commands(status: &ServerStatus) -> Vec<Cmd> {
+    let mut commands = Vec::new();
+    if status.has_manual_failover {
+        // The abort makes the server a primary again, and releases the writes that were waiting.
+        commands.extend([command(BLOCK_WRITES, &[]), command("FAILOVER ABORT", &[])]);
+    }
+    commands.push(command(FOLLOW_NOBODY, &[]));
+    commands.push(command(BLOCK_WRITES, &["replica-read-only", "yes", "masteruser", ""]));
+    commands
 }
 
 fn demotion_commands(status: &ServerStatus) -> Vec<Cmd> {
-    let abort = status.awaits_failover.then(|| command("FAILOVER ABORT", &[]));
     let kills = ["normal", "pubsub"].map(|kind| command("CLIENT KILL TYPE", &[kind]));
-    abort.into_iter().chain(detach_commands()).chain(kills).collect()
+    detach_commands(status).into_iter().chain(kills).collect()
 }
 
 /// Takes the errors of `access` for the data directory and for `tierce/` in it. A promotion writes
@@ -107,8 +110,13 @@ impl Valkey {
         Ok((session, status))
     }
 
+    /// Ends a manual `FAILOVER` of a former primary, because the callers need `REPLICAOF`.
     async fn query_standby(&self) -> Result<(Session, ServerStatus)> {
-        let (session, status) = self.query_local().await?;
+        let (session, mut status) = self.query_local().await?;
+        if status.role == CopyRole::Standby && status.has_manual_failover {
+            session.send(&detach_commands(&status)).await?;
+            status = session.status().await?;
+        }
         ensure!(status.role == CopyRole::Standby, "its state is {}", status.role);
         Ok((session, status))
     }
@@ -332,7 +340,7 @@ impl Driver for Valkey {
     async fn detach(&self) -> Result<DetachOutcome> {
         let (session, status) = self.query_local().await?;
         ensure!(status.role != CopyRole::Primary, "it is a primary");
-        let result = session.send(&detach_commands()).await;
+        let result = session.send(&detach_commands(&status)).await;
         if status.role == CopyRole::Starting
             && self.read_record().await?.is_some_and(|record| record.has_lost_history(&status))
         {
@@ -405,7 +413,11 @@ impl Driver for Valkey {
         let mut eviction_count = 4_usize;
         let session = loop {
             let error = match self.query_local().await {
-                Ok((_, status)) if status.role != CopyRole::Primary => return Ok(()),
+                Ok((_, status))
+                    if status.role != CopyRole::Primary && !status.has_manual_failover =>
+                {
+                    return Ok(());
+                }
                 Ok((session, status)) => match session.send(&demotion_commands(&status)).await {
                     Ok(()) => break session,
                     Err(error) => error,

@@ -149,8 +149,9 @@ pub(crate) struct ServerStatus {
     pub has_blocking_save_error: bool,
     /// `min-replicas-to-write` refuses all writes, even in the role of a primary.
     pub is_write_blocked: bool,
-    /// A manual `FAILOVER` pauses writes until a replica has caught up, and refuses `REPLICAOF`.
-    pub awaits_failover: bool,
+    /// A manual `FAILOVER` pauses writes and refuses `REPLICAOF`. Once a replica has caught up,
+    /// the server is a replica itself, and stays in this state while its login there fails.
+    pub has_manual_failover: bool,
     pub keeps_backlog: bool,
     is_writable_replica: bool,
     is_full: bool,
@@ -224,7 +225,10 @@ impl ServerStatus {
                 || (has_snapshot_error && stops_writes_on_save_error),
             is_write_blocked: parameter("min-replicas-to-write") == "999"
                 && parameter("min-replicas-max-lag") != "0",
-            awaits_failover: text("master_failover_state") == "waiting-for-sync",
+            has_manual_failover: matches!(
+                text("master_failover_state"),
+                "waiting-for-sync" | "failover-in-progress"
+            ),
             keeps_backlog: parameter("repl-backlog-ttl") == "0",
             is_writable_replica: text("slave_read_only") == "0",
             is_full: number("maxclients").is_ok_and(|limit| clients >= limit),
@@ -299,7 +303,7 @@ impl ServerStatus {
         let marked = self.marker.as_ref().map(|marker| (&marker.system_id, marker.timeline));
         let problem = if self.is_writable_replica {
             Some("it accepts writes as a standby (replica-read-only no); reseed it")
-        } else if self.awaits_failover {
+        } else if self.has_manual_failover {
             Some("a manual FAILOVER pauses its writes; send FAILOVER ABORT, and move the ticket")
         } else if self.role == CopyRole::Primary
             && position.timeline != 0

@@ -5,15 +5,19 @@
 //! holds the user lock `tierce` against its own stop, and checks again afterwards.
 
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
 use tierce_driver_api::tools::write_file;
 use tierce_driver_api::{Result, bail};
 use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
 
 use crate::Mariadb;
 use crate::filters::{FILTERED_FILE, find_filter};
 use crate::primary::{RELEASE_LOCK, acquire_lock};
 use crate::session::{Session, quote};
+use crate::settings::Settings;
 use crate::status::{Columns, ReplicationSource, ServerStatus};
 
 impl ServerStatus {
@@ -40,6 +44,30 @@ fn has_receiver(connection: &Columns) -> bool {
     matches!(connection.all("Slave_IO_Running"), [state] if state != "No")
 }
 
+/// Repeats the second check on a new session. Returns false if no answer comes in time.
+async fn recheck_receiver(failed: Session, settings: &Settings) -> bool {
+    /// A takeover waits for the check.
+    const RETRY_LIMIT: Duration = Duration::from_secs(3);
+    let peers = failed.peers.clone();
+    drop(failed);
+    let check = async || -> Result<bool> {
+        let mut session = Session::connect(&settings.socket, &settings.user).await?;
+        session.peers.clone_from(&peers);
+        // The failed session holds the lock for as long as its start runs.
+        acquire_lock(&mut session).await?;
+        Ok(has_receiver(&session.read_connections().await?.own))
+    };
+    let retry = async {
+        loop {
+            match check().await {
+                Ok(is_running) => return is_running,
+                Err(_) => sleep(Duration::from_millis(50)).await,
+            }
+        }
+    };
+    timeout(RETRY_LIMIT, Box::pin(retry)).await.unwrap_or(false)
+}
+
 impl Mariadb {
     /// Returns true if the applier runs now. Otherwise the connection must be rebuilt.
     pub(crate) async fn resume_applier(&self, status: &ServerStatus) -> Result<bool> {
@@ -47,6 +75,7 @@ impl Mariadb {
         if source.is_applying {
             return Ok(true);
         }
+        let guard = Arc::clone(&self.applier_start).lock_owned().await;
         // A full server may have no room for this session.
         let Ok(mut session) = self.take_session().await else { return Ok(false) };
         acquire_lock(&mut session).await?;
@@ -61,27 +90,36 @@ impl Mariadb {
         let start = format!("start slave {name} sql_thread");
         let marker = self.settings.directory.join(FILTERED_FILE);
         let is_marker_pending = Rc::clone(&self.is_filter_marker_pending);
+        let settings = self.settings.clone();
         // A takeover cancels the action, and needs the second check most of all.
         let task = spawn_local(async move {
+            let _guard = guard;
             let outcome = session.run(&[&start]).await;
-            if !session.read_connections().await.is_ok_and(|now| has_receiver(&now.own)) {
-                is_marker_pending.set(true);
-                write_file(&marker, "").await?;
-                bail!("its receiver has stopped during the applier's start, so it may lack writes");
+            match session.read_connections().await {
+                Ok(now) if has_receiver(&now.own) => {
+                    outcome?;
+                    return session.run(&[RELEASE_LOCK]).await.map(|_| session);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    if recheck_receiver(session, &settings).await {
+                        return Err(error);
+                    }
+                }
             }
-            outcome?;
-            session.run(&[RELEASE_LOCK]).await.map(|_| session)
+            is_marker_pending.set(true);
+            write_file(&marker, "").await?;
+            bail!("its receiver may have stopped during the applier's start, so it may lack writes")
         });
         let session = task.await??;
         self.idle_sessions.borrow_mut().push(session);
         Ok(true)
     }
-}
 
-impl Session {
     /// Must precede a stop of the receiver, because a start can outlive its action.
-    pub(crate) async fn wait_for_applier_start(&mut self) -> Result<()> {
-        acquire_lock(self).await?;
-        self.run(&[RELEASE_LOCK]).await.map(drop)
+    pub(crate) async fn wait_for_applier_start(&self, session: &mut Session) -> Result<()> {
+        drop(self.applier_start.lock().await);
+        acquire_lock(session).await?;
+        session.run(&[RELEASE_LOCK]).await.map(drop)
     }
 }

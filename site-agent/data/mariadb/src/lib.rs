@@ -31,6 +31,7 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -111,6 +112,8 @@ pub struct Mariadb {
     process: RefCell<ServerProcess>,
     domain_check: Mutex<Option<DomainCheck>>,
     is_filter_marker_pending: Rc<Cell<bool>>,
+    /// Held until an applier's start is checked, because a failed session loses its user lock.
+    applier_start: Arc<Mutex<()>>,
 }
 
 impl Mariadb {
@@ -312,6 +315,7 @@ impl Driver for Mariadb {
             process: RefCell::default(),
             domain_check: Mutex::default(),
             is_filter_marker_pending: Rc::default(),
+            applier_start: Arc::default(),
         })
     }
 

@@ -83,7 +83,7 @@ impl Mariadb {
         }
         ensure!(status.source_count == 1, "it replicates from several sources");
         let name = quote(&source.name);
-        session.wait_for_applier_start().await?;
+        self.wait_for_applier_start(session).await?;
         session.run(&[DISABLE_SEMI_SYNC, &format!("stop slave {name} io_thread")]).await?;
         if source.is_delayed {
             // The applier starts again below, without its delay.

@@ -23,8 +23,8 @@ pub(crate) const RESET_GAP: u64 = 1_000_000_000_000;
 /// A filter leaves transactions out, but the positions still count them.
 pub(crate) const FILTER_PROBLEM: &str =
     "remove its replicate_* and binlog_*_db filters, and restart it: they lose writes";
-pub(crate) const SKIPPED_EVENTS_PROBLEM: &str = "it may lack writes, because it has replicated \
-    with filters, skipped events or a foreign source; only a reseed repairs that";
+pub(crate) const SKIPPED_EVENTS_PROBLEM: &str = "it may lack writes, because of filters, \
+    skipped events, a foreign source or a lost relay log; only a reseed repairs that";
 
 /// The values in some result sets, by column name and then by row. NULL is the empty string.
 #[derive(Debug, Default)]

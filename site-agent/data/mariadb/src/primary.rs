@@ -84,7 +84,7 @@ impl Mariadb {
     pub(crate) async fn is_starting_read_only(&self) -> bool {
         matches!(self.may_be_promoted().await, Ok(false))
             && self.helper.runs_without_listener().await
-            && self.settings.read_options().await.is_ok_and(|next| next.boot_problem().is_none())
+            && self.settings.read_options().await.is_ok_and(|next| next.starts_as_standby())
     }
 
     /// Returns the condition of SQL that selects them.

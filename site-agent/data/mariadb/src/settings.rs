@@ -135,7 +135,14 @@ impl Options {
         let options =
             options.map(|option| option.trim_start_matches("loose").trim_start_matches(['-', '_']));
         let pairs = options.map(|option| option.split_once('=').unwrap_or((option, "ON")));
-        Self(pairs.map(|(name, value)| (name.replace('-', "_"), value.to_owned())).collect())
+        let mut values = BTreeMap::new();
+        for (name, value) in pairs {
+            match name.replace('-', "_").as_str() {
+                "skip_log_bin" | "disable_log_bin" => values.remove("log_bin"),
+                name => values.insert(name.to_owned(), value.to_owned()),
+            };
+        }
+        Self(values)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
@@ -150,14 +157,25 @@ impl Options {
         Some(format!("remove {name} from its option files: filters lose writes"))
     }
 
+    fn is_on(&self, name: &str) -> bool {
+        matches!(self.get(name).map(str::to_lowercase).as_deref(), Some("on" | "1" | "true"))
+    }
+
+    pub(crate) fn starts_as_standby(&self) -> bool {
+        self.is_on("read_only") && self.is_on("skip_slave_start")
+    }
+
     pub(crate) fn boot_problem(&self) -> Option<&'static str> {
-        let is_on = |name| {
-            matches!(self.get(name).map(str::to_lowercase).as_deref(), Some("on" | "1" | "true"))
-        };
-        if !is_on("read_only") || !is_on("skip_slave_start") {
+        if !self.starts_as_standby() {
             return Some("it would accept writes after a restart: install 90-tierce.cnf");
         }
-        is_on("rpl_semi_sync_slave_enabled").then_some(
+        // The server cannot show this, because `flashback` starts a log under another name.
+        if self.get("log_bin").is_none() {
+            return Some(
+                "its option files must set log_bin, without skip_log_bin; see 90-tierce.cnf",
+            );
+        }
+        self.is_on("rpl_semi_sync_slave_enabled").then_some(
             "a restored backup would acknowledge commits: remove rpl_semi_sync_slave_enabled",
         )
     }

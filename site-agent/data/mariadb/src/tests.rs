@@ -267,15 +267,19 @@ fn relay_log_scan_skips_incomplete_transactions() {
 }
 
 #[test]
-fn option_files_must_not_enable_acknowledgements() {
+fn option_files_must_enable_the_log_but_no_acknowledgements() {
     for (option, is_refused) in [
         ("rpl_semi_sync_slave_enabled=OFF", false),
         ("rpl_semi_sync_slave_enabled", true),
         ("loose-rpl-semi-sync-slave-enabled=True", true),
+        ("skip-log-bin", true),
+        ("loose-disable_log_bin", true),
+        ("skip-log-bin\n--log_bin=binlog", false),
     ] {
-        let options = Options::parse(&format!("--read-only\n--skip-slave-start\n--{option}"));
-        assert_eq!(options.boot_problem().is_some(), is_refused, "{option}");
+        let text = format!("--read-only\n--skip-slave-start\n--log-bin\n--{option}");
+        assert_eq!(Options::parse(&text).boot_problem().is_some(), is_refused, "{option}");
     }
+    assert!(Options::parse("--read-only\n--skip-slave-start").boot_problem().is_some());
 }
 
 #[test]

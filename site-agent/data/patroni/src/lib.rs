@@ -422,7 +422,9 @@ impl Driver for Patroni {
         if let Ok((_, problem)) = self.inspect_cluster(REQUEST_TIMEOUT).await {
             problems.extend(problem);
         }
-        if let Ok(session) = self.server().connect().await
+        // A check must change no file, and a refused login would add a temporary rule.
+        if Session::check_login(&server).await.is_ok()
+            && let Ok(session) = server.connect().await
             && let Ok(found) = self.server_problems(&session).await
         {
             problems.extend(found.into_values());

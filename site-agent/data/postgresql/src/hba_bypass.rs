@@ -9,14 +9,14 @@ use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_driver_api::tools::{run, sibling, wait_until, write_file};
-use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_driver_api::{Context as _, Result, bail, ensure};
 use tierce_sys::fs::{AtomicWrite, sync_dir};
 
 const RULE_COMMENT: &str = " # Tierce adds this line for one login\n";
@@ -30,62 +30,48 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 #[error("{0}")]
 pub(crate) struct AccessDenied(pub(crate) String);
 
-#[derive(Debug, Default)]
-struct BypassState {
-    failed_at: Option<Instant>,
-    has_checked_leftover: bool,
-}
-
-/// Clones share their state.
+/// Clones share the last failure, with its time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HbaBypass(Arc<Mutex<BypassState>>);
+pub(crate) struct HbaBypass(Arc<Mutex<Option<(Instant, String)>>>);
 
 impl HbaBypass {
-    fn state(&self) -> MutexGuard<'_, BypassState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Repeats `log_in` while a rule admits `user`. Returns `None` if that does not help.
+    /// Repeats `log_in` while a rule admits `user`. The outer error says why that does not help.
     pub(crate) async fn log_in<T>(
         &self,
         directory: &Path,
         postmaster: Pid,
         user: &str,
         log_in: impl AsyncFn() -> Result<T>,
-    ) -> Option<Result<T>> {
-        if self.state().failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
-            return None;
+    ) -> Result<Result<T>> {
+        let last_failure = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, cause)) = last_failure().as_ref().filter(|f| f.0.elapsed() < RETRY_DELAY) {
+            bail!("{cause}");
         }
-        let mut outcome = None;
-        if let Ok(path) = find_hba_file(directory).await
-            && let Ok(_rule) = TemporaryRule::add(path, postmaster, user).await
-        {
+        let attempt = async {
+            let _rule =
+                TemporaryRule::add(find_hba_file(directory).await?, postmaster, user).await?;
+            let mut outcome = None;
             let is_answered = async || {
                 outcome = Some(log_in().await)
                     .filter(|result| !result.as_ref().is_err_and(|e| e.is::<AccessDenied>()));
                 Ok(outcome.is_some())
             };
-            let _ = wait_until(WAIT_LIMIT, is_answered).await; // `outcome` has the result
-        }
-        self.state().failed_at = outcome.is_none().then(Instant::now);
-        outcome
+            wait_until(WAIT_LIMIT, is_answered).await?;
+            outcome.context("the server still refuses")
+        };
+        let result = attempt.await;
+        *last_failure() = result.as_ref().err().map(|error| (Instant::now(), format!("{error:#}")));
+        result
     }
+}
 
-    /// Removes a rule that a killed driver has left. It calls `hba_file` until it has looked once.
-    pub(crate) async fn remove_leftover(
-        &self,
-        postmaster: Pid,
-        hba_file: impl AsyncFnOnce() -> Result<PathBuf>,
-    ) -> Result<()> {
-        if !self.state().has_checked_leftover {
-            let path = hba_file().await?.canonicalize()?;
-            if spare_path(&path).try_exists()? {
-                drop(TemporaryRule::lock(path, postmaster).await?);
-            }
-            self.state().has_checked_leftover = true;
-        }
-        Ok(())
+/// Removes a rule that a killed driver has left, or that an editor or a backup has copied.
+pub(crate) async fn remove_leftover(hba_file: &Path, postmaster: Pid) -> Result<()> {
+    let path = hba_file.canonicalize()?;
+    if without_rule(&fs::read(&path)?).is_some() {
+        drop(TemporaryRule::lock(path, postmaster).await?);
     }
+    Ok(())
 }
 
 /// Asks a second `postgres` with the running one's options, which may name any file.
@@ -109,30 +95,20 @@ fn exchange_with_spare(path: &Path) -> Result<()> {
     Ok(renameat2(AT_FDCWD, path, AT_FDCWD, &spare_path(path), RenameFlags::RENAME_EXCHANGE)?)
 }
 
-/// Keeps an edit that somebody has made since the rule was added.
-fn restore(path: &Path) -> Result<()> {
-    let (current, spare) = (fs::read(path)?, spare_path(path));
-    let lines = current.split_inclusive(|byte| *byte == b'\n');
+/// Returns `None` if `text` has no temporary rule.
+fn without_rule(text: &[u8]) -> Option<Vec<u8>> {
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
     let kept: Vec<u8> =
         lines.filter(|line| !line.ends_with(RULE_COMMENT.as_bytes())).flatten().copied().collect();
-    if kept != current {
-        if fs::read(&spare).is_ok_and(|original| original == kept) {
-            exchange_with_spare(path)?;
-        } else {
-            AtomicWrite::durable().keep_permissions().write(path, kept)?;
-        }
-    }
-    if spare.try_exists()? {
-        sync_dir(path.parent().unwrap_or(path))?;
-        fs::remove_file(spare)?;
-    }
-    Ok(())
+    (kept != text).then_some(kept)
 }
 
 /// Restores the file when it is dropped, so also if the login is cancelled.
 struct TemporaryRule {
     path: PathBuf,
     postmaster: Pid,
+    /// What the stand-in has below the rule. `None` unless this value has made the exchange.
+    copied_text: Option<Vec<u8>>,
     /// The driver has several processes.
     _folder_lock: File,
 }
@@ -142,31 +118,63 @@ impl TemporaryRule {
         let folder = File::open(path.parent().context("hba_file names no file")?)?;
         let is_locked = wait_until(WAIT_LIMIT, async || Ok(folder.try_lock().is_ok())).await?;
         ensure!(is_locked, "another login does not end");
-        Ok(Self { path, postmaster, _folder_lock: folder })
+        Ok(Self { path, postmaster, copied_text: None, _folder_lock: folder })
     }
 
     async fn add(path: PathBuf, postmaster: Pid, user: &str) -> Result<Self> {
-        let rule = Self::lock(path, postmaster).await?;
-        restore(&rule.path)?;
+        // The server ignores a file without rules. Ours would become its only one, and stay.
+        let has_rule = |text: &[u8]| {
+            let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start);
+            lines.any(|line| line.starts_with(b"local") || line.starts_with(b"host"))
+        };
+        let mut rule = Self::lock(path, postmaster).await?;
+        rule.restore()?;
+        let (text, spare) = (fs::read(&rule.path)?, spare_path(&rule.path));
+        ensure!(has_rule(&text), "{} has no rules", rule.path.display());
         let line = format!("local all \"{user}\" peer{RULE_COMMENT}");
-        let content = [line.into_bytes(), fs::read(&rule.path)?].concat();
-        write_file(&spare_path(&rule.path), content).await?;
+        write_file(&spare, [line.as_bytes(), &text].concat()).await?;
+        fs::set_permissions(&spare, rule.path.metadata()?.permissions())?;
         exchange_with_spare(&rule.path)?;
+        rule.copied_text = Some(text);
         kill(postmaster, Signal::SIGHUP)?;
         Ok(rule)
+    }
+
+    /// Somebody may have edited either file. If both have changed, the stand-in is kept beside the
+    /// original.
+    fn restore(&mut self) -> Result<()> {
+        let (path, spare) = (&self.path, spare_path(&self.path));
+        let replace = |text| AtomicWrite::durable().keep_permissions().write(path, text);
+        match (without_rule(&fs::read(path)?), self.copied_text.take()) {
+            (None, _) => {}
+            (Some(text), None) => replace(text)?,
+            (Some(_), Some(copied)) => {
+                exchange_with_spare(path)?;
+                sync_dir(path.parent().unwrap_or(path))?;
+                match without_rule(&fs::read(&spare)?) {
+                    Some(text) if text == copied => {}
+                    Some(text) if fs::read(path)? == copied => replace(text)?,
+                    _ => fs::rename(&spare, sibling(path, "tierce-conflict"))?,
+                }
+            }
+        }
+        if spare.try_exists()? {
+            fs::remove_file(spare)?;
+        }
+        Ok(())
     }
 }
 
 impl Drop for TemporaryRule {
     fn drop(&mut self) {
-        // After a failure, the rule's comment explains it, and the next driver removes it.
-        let _ = restore(&self.path);
+        let _ = self.restore(); // `remove_leftover` repeats it
         let _ = kill(self.postmaster, Signal::SIGHUP); // the server may have ended
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
@@ -193,6 +201,15 @@ mod tests {
         drop(rule);
         assert_eq!(fs::read_to_string(&path).unwrap(), format!("{ORIGINAL} # edited"));
         assert!(!spare_path(&path).exists());
+
+        let mut open_file = File::options().append(true).open(&path).unwrap();
+        let rule = add_rule().await.unwrap();
+        open_file.write_all(b" twice").unwrap();
+        drop(rule);
+        assert_eq!(fs::read_to_string(&path).unwrap(), format!("{ORIGINAL} # edited twice"));
+
+        fs::write(&path, "# local all all peer\n").unwrap();
+        assert!(add_rule().await.is_err());
     }
 
     #[tokio::test]
@@ -202,7 +219,7 @@ mod tests {
         fs::write(&path, format!("local all postgres peer{RULE_COMMENT}{ORIGINAL}")).unwrap();
         fs::write(spare_path(&path), ORIGINAL).unwrap();
         let _hangups = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
-        HbaBypass::default().remove_leftover(Pid::this(), async || Ok(path.clone())).await.unwrap();
+        remove_leftover(&path, Pid::this()).await.unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), ORIGINAL);
         assert!(!spare_path(&path).exists());
     }

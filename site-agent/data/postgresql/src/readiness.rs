@@ -84,6 +84,7 @@ impl Postgresql {
         let is_checked = self.login_check.borrow().as_ref() == Some(&check);
         let (mut local, mut remote) = (None, None);
         if !is_checked {
+            session.remove_temporary_rule(&self.server).await;
             local = self.find_local_login_error().await;
             remote = self.find_remote_login_error(check.peers.iter()).await;
             self.login_check.replace((local.is_none() && remote.is_none()).then_some(check));

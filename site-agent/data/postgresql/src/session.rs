@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::error::Error as StdError;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::str::FromStr;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::control::LockFile;
-use crate::hba_bypass::AccessDenied;
+use crate::hba_bypass::{AccessDenied, remove_leftover};
 use crate::server::LocalServer;
 
 /// The search path keeps a plain role's function or operator from replacing a built-in one. The
@@ -111,7 +112,7 @@ impl Session {
     }
 
     /// Fails if `pg_hba.conf` itself does not admit the driver.
-    pub(crate) async fn check_login(server: &LocalServer) -> Result<()> {
+    pub async fn check_login(server: &LocalServer) -> Result<()> {
         let lock = server.lock_file().context(NO_LOCK_FILE)?;
         let options = format!("{} {SUPERUSER_OPTIONS}", session_options(server));
         let log_in = |name| Self::log_in_once(server, &lock, SessionKind::Ordinary, name, &options);
@@ -137,14 +138,24 @@ impl Session {
             result if lock.pid < 1 => result,
             Err(error) if error.is::<AccessDenied>() => {
                 let retry = bypass.log_in(&server.directory, postmaster, &server.user, log_in);
-                Box::pin(retry).await.unwrap_or(Err(error))
+                Box::pin(retry).await.unwrap_or_else(|cause| {
+                    Err(error.context(format!("a temporary rule in pg_hba.conf failed: {cause:#}")))
+                })
             }
             Ok(session) => {
-                let hba_file = async || session.value("show hba_file").await;
-                let _ = bypass.remove_leftover(postmaster, hba_file).await; // the next login retries
+                session.remove_temporary_rule(server).await;
                 Ok(session)
             }
             failure => failure,
+        }
+    }
+
+    /// Ignores a failure, because the next login or reload leads here again.
+    pub(crate) async fn remove_temporary_rule(&self, server: &LocalServer) {
+        if let Some(lock) = server.lock_file().filter(|lock| lock.pid > 0)
+            && let Ok(hba_file) = self.value::<PathBuf>("show hba_file").await
+        {
+            let _ = remove_leftover(&hba_file, Pid::from_raw(lock.pid)).await;
         }
     }
 

@@ -33,7 +33,7 @@ const MAX_LATER_SEGMENTS: usize = 2;
 pub(crate) enum LogTail {
     /// Nothing, or the beginning of one record, which belongs to no acknowledged commit.
     Complete,
-    /// A record up to `end` that looks intact, and that the server should replay.
+    /// The log has reached at least `end`, and its next record looks intact.
     Unreplayed { end: Lsn },
     /// The log has reached at least `end`, but a replay cannot get there.
     Damaged { end: Lsn },
@@ -74,7 +74,7 @@ impl WalScan {
             received.0 <= self.end || self.is_next_record_cut_at(received).unwrap_or(false);
         let known_end = if is_cut { self.find_record_on_later_page() } else { Some(received) };
         match (self.read_record(self.end).unwrap_or(None), known_end) {
-            (Some((_, end, _)), Some(_)) => LogTail::Unreplayed { end: Lsn(end) },
+            (Some(_), Some(end)) => LogTail::Unreplayed { end },
             (Some(_), None) => LogTail::Complete,
             (None, _) => match known_end.or_else(|| self.find_successor_on_same_page()) {
                 Some(end) => LogTail::Damaged { end },
@@ -347,8 +347,11 @@ mod tests {
             let start = log.append(INSERT, &vec![1; first_length]);
             let end = log.append(INSERT, &[1; 256]);
             for limit in start.0..end.0 + 40 {
-                let expected =
-                    if limit < end.0 { LogTail::Complete } else { LogTail::Unreplayed { end } };
+                let expected = if limit < end.0 {
+                    LogTail::Complete
+                } else {
+                    LogTail::Unreplayed { end: Lsn(limit) }
+                };
                 assert_eq!(log.classify(start, limit), expected, "{first_length} {limit}");
             }
             *log.bytes.last_mut().unwrap() ^= 1;
@@ -399,11 +402,10 @@ mod tests {
     fn later_pages_count_only_on_the_same_timeline() {
         let mut log = Log::default();
         let start = log.append(INSERT, &[1; 8]);
-        let end = log.append(INSERT, &[1; 8]);
         while log.bytes.len() < 3 * SEGMENT_BYTES {
             log.append(INSERT, &[1; 16]);
         }
-        assert_eq!(log.classify(start, 0), LogTail::Unreplayed { end });
+        assert!(matches!(log.classify(start, 0), LogTail::Unreplayed { .. }));
         for page in log.bytes.chunks_mut(PAGE_BYTES).skip(1) {
             page[4..8].copy_from_slice(&(TIMELINE - 1).to_ne_bytes());
         }

@@ -29,11 +29,12 @@ pub(crate) async fn revoke(session: &mut Session, driver_user: &str) -> Result<(
             "set statement sql_log_bin = 0, lock_wait_timeout = 0 for
             revoke read_only admin on *.* from {grantee}"
         );
-        session.run(&[&statement]).await?;
+        // This fails for an account that the server ignores, which must not protect the others.
+        let is_revoked = session.run(&[&statement]).await.is_ok();
         // A session keeps the privileges of its login. At a primary, the demotion ends it.
-        if accounts.flag("is_read_only")? {
-            let driver_user = quote(driver_user);
-            session.kill_sessions(&format!("user = {user} and user <> {driver_user}")).await?;
+        if is_revoked && !is_role && accounts.flag("is_read_only")? {
+            let is_exempt = Session::is_local_admin(driver_user);
+            session.kill_sessions(&format!("user = {user} and not {is_exempt}")).await?;
         }
     }
     Ok(())

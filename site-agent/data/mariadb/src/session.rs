@@ -317,13 +317,20 @@ impl Session {
         Ok(status)
     }
 
-    /// Returns the SQL after `from` that selects the clients who can write on a standby.
+    /// Returns the SQL after `from` that selects the clients who can write on a standby. Bit 33
+    /// is `READ_ONLY ADMIN`. Bit 15 is `SUPER`, which implies it in a row from before 10.11.
     pub(crate) fn read_only_admins(driver_user: &str) -> String {
         format!(
-            "mysql.global_priv where json_value(priv, '$.access') & 1 << 33
-            and not (host = 'localhost' and user in ('root', {}))",
-            quote(driver_user)
+            "mysql.global_priv where json_value(priv, '$.access')
+                & (1 << 33 | if(json_value(priv, '$.version_id') >= 101100, 0, 1 << 15))
+            and not {}",
+            Self::is_local_admin(driver_user)
         )
+    }
+
+    /// Returns a condition of SQL for an account or a session.
+    pub(crate) fn is_local_admin(driver_user: &str) -> String {
+        format!("(host = 'localhost' and user in ('root', {}))", quote(driver_user))
     }
 
     /// Returns the first setting or account that endangers the copy.

@@ -25,7 +25,7 @@ const ROUTINE_QUERY: &str = "set statement max_statement_time = 60, lock_wait_ti
     order by 1 limit 1";
 
 pub(crate) async fn read_warning(session: &mut Session) -> Result<Option<String>> {
-    Ok(session.run(&[ROUTINE_QUERY, QUERY]).await?.all("warning").first().cloned())
+    Ok(session.run(&[QUERY, ROUTINE_QUERY]).await?.all("warning").first().cloned())
 }
 
 pub(crate) fn annotate(state: &ScanState, observation: &mut StoreObservation) {

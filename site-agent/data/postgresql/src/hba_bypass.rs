@@ -16,8 +16,8 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_driver_api::tools::{run, sibling, wait_until, write_file};
-use tierce_driver_api::{Context as _, Result, bail, ensure};
-use tierce_sys::fs::{AtomicWrite, sync_dir};
+use tierce_driver_api::{Context as _, Error, Result, bail, ensure};
+use tierce_sys::fs::{AtomicWrite, rename_durably, sync_dir};
 
 const RULE_COMMENT: &str = " # Tierce adds this line for one login\n";
 /// For the turn of another login, and then for the server's reload.
@@ -53,7 +53,7 @@ impl HbaBypass {
             let mut outcome = None;
             let is_answered = async || {
                 outcome = Some(log_in().await)
-                    .filter(|result| !result.as_ref().is_err_and(|e| e.is::<AccessDenied>()));
+                    .filter(|result| !result.as_ref().is_err_and(Error::is::<AccessDenied>));
                 Ok(outcome.is_some())
             };
             wait_until(WAIT_LIMIT, is_answered).await?;
@@ -154,7 +154,7 @@ impl TemporaryRule {
                 match without_rule(&fs::read(&spare)?) {
                     Some(text) if text == copied => {}
                     Some(text) if fs::read(path)? == copied => replace(text)?,
-                    _ => fs::rename(&spare, sibling(path, "tierce-conflict"))?,
+                    _ => rename_durably(&spare, &sibling(path, "tierce-conflict"))?,
                 }
             }
         }

@@ -86,6 +86,8 @@ pub async fn repair(server: &LocalServer, session: &Session) {
 }
 
 async fn try_repair(server: &LocalServer, session: &Session) -> Result<()> {
+    // `ALTER SYSTEM` reports the file if it stays locked.
+    let _ = conf_file::unlock_auto_conf(&server.directory.join(AUTO_CONF)).await;
     if query_error(session).await?.is_none() {
         return Ok(());
     }

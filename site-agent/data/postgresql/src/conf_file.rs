@@ -4,10 +4,14 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use tierce_driver_api::tools::write_file;
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
+use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_sys::fs::AtomicWrite;
 
 use crate::control::{LIMITS, Limits};
 use crate::server::list_stems;
@@ -81,12 +85,28 @@ fn read_or_empty(path: &Path) -> Result<Vec<u8>> {
     }
 }
 
+/// Undoes the two usual ways to disable `ALTER SYSTEM`, without which commits would wait for a lost
+/// standby: a link to `/dev/null`, and a file that the server cannot write.
+pub(crate) async fn unlock_auto_conf(path: &Path) -> Result<()> {
+    let Ok(target) = path.metadata() else { return Ok(()) };
+    if target.file_type().is_char_device() {
+        fs::remove_file(path)?;
+    } else if access(path, AccessFlags::W_OK) == Err(Errno::EACCES) {
+        let (text, path) = (fs::read(path)?, path.to_owned());
+        blocking(move || Ok(AtomicWrite::durable().write(&path, text)?)).await?;
+    }
+    Ok(())
+}
+
 /// Writes the file only if `change` changes it, and returns true then.
 pub(crate) async fn edit(path: &Path, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<bool> {
     let old = read_or_empty(path)?;
     let new = change(&old);
     if new == old {
         return Ok(false);
+    }
+    if path.ends_with(AUTO_CONF) {
+        unlock_auto_conf(path).await.with_context(|| path.display().to_string())?;
     }
     write_file(&path.canonicalize().unwrap_or_else(|_| path.to_owned()), new).await?;
     Ok(true)

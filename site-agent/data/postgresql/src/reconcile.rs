@@ -8,6 +8,7 @@ use tierce_ticket::data::WarningKind;
 use tokio::time::{sleep, timeout};
 
 use crate::Postgresql;
+use crate::conf_file::{AUTO_CONF, unlock_auto_conf};
 use crate::control::limits_above;
 use crate::observe::ServerStatus;
 use crate::remote::RemoteServer;
@@ -41,6 +42,8 @@ impl Postgresql {
             self.reject_recovery_target(&session).await?;
         }
         self.request_first_checkpoint(status.primary_timeline);
+        // A demotion has no time for this. `ALTER SYSTEM` reports the file if it stays locked.
+        let _ = unlock_auto_conf(&self.server.directory.join(AUTO_CONF)).await;
         let archive = self.reconcile_archive(&status);
         let settings = self.reconcile_settings(&session, &status).await;
         let fallback = crate::fallback::reconcile(&self.server, &self.params.config_file).await;

@@ -31,7 +31,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
-use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
+use crate::settings::{
+    FOLLOW_NOBODY, Settings, find_renamed_command, restore_boot_rule, starts_as_standby,
+};
 pub use crate::setup::set_up;
 use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, WriteRefusal, library_source};
 
@@ -157,11 +159,14 @@ impl Valkey {
 
     async fn check_files(&self) -> Result<()> {
         self.password().await?;
+        let (config, file) = (self.read_config().await?, self.settings.config_file.display());
         ensure!(
-            starts_as_standby(&self.read_config().await?),
-            "a restart can make it a primary; add this line to {}: {FOLLOW_NOBODY}",
-            self.settings.config_file.display()
+            starts_as_standby(&config),
+            "a restart can make it a primary; add this line to {file}: {FOLLOW_NOBODY}"
         );
+        if let Some(name) = find_renamed_command(&config) {
+            bail!("after a restart it cannot serve; remove rename-command {name} from {file}");
+        }
         Ok(())
     }
 

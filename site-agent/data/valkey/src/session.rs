@@ -130,7 +130,9 @@ impl Session {
             Err(error) if !matches!(error.code(), Some("ERR" | "LOADING")) => bail!(error),
             _ => Vec::new(),
         };
-        let config = config.extract_error().context("it needs CONFIG GET of Redis 7 or later")?;
+        let config = config
+            .extract_error()
+            .context("it needs Redis 7 or later, and CONFIG must not be renamed")?;
         ServerStatus::parse(
             &String::from_utf8_lossy(&info),
             &String::from_utf8_lossy(&marker),

@@ -96,6 +96,28 @@ pub(crate) fn starts_as_standby(config: &str) -> bool {
     find_directive(config, &["replicaof", "slaveof"]) == FOLLOW_NOBODY.strip_prefix("replicaof ")
 }
 
+/// Finds a `rename-command` that would make the server unmanageable after its next start.
+pub(crate) fn find_renamed_command(config: &str) -> Option<&'static str> {
+    const REQUIRED: [&str; 11] = [
+        "ACL",
+        "AUTH",
+        "CLIENT",
+        "CONFIG",
+        "FCALL_RO",
+        "FUNCTION",
+        "INFO",
+        "PING",
+        "PSYNC",
+        "REPLCONF",
+        "REPLICAOF",
+    ];
+    config.lines().find_map(|line| {
+        let name = find_directive(line, &["rename-command"])?.split_whitespace().next()?;
+        let name = name.trim_matches(['"', '\'']);
+        REQUIRED.into_iter().find(|required| name.eq_ignore_ascii_case(required))
+    })
+}
+
 /// Undoes what `CONFIG REWRITE` has saved of the server's role.
 pub(crate) fn restore_boot_rule(config: &str) -> String {
     let describes_role = |line: &str| {

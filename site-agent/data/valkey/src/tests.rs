@@ -5,7 +5,7 @@ use nix::errno::Errno;
 use tierce_tests::fuzz;
 use tierce_ticket::data::{CopyRole, Position, StoreHealth, StoreObservation};
 
-use crate::settings::{restore_boot_rule, starts_as_standby};
+use crate::settings::{find_renamed_command, restore_boot_rule, starts_as_standby};
 use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, WriteRefusal};
 
 const INFO: &str = "role:slave run_id:aa master_replid:bb master_repl_offset:500 loading:0 \
@@ -212,4 +212,16 @@ fn fuzzed_answers_never_put_code_into_the_system_id() {
             }
         }
     });
+}
+
+#[test]
+fn only_a_required_command_may_not_be_renamed() {
+    for (line, expected) in [
+        ("rename-command CONFIG \"\"", Some("CONFIG")),
+        (" Rename-Command \"replicaof\" other", Some("REPLICAOF")),
+        ("rename-command FLUSHALL CONFIG2", None),
+        ("# rename-command CONFIG \"\"", None),
+    ] {
+        assert_eq!(find_renamed_command(&format!("port 1\n{line}\n")), expected, "{line}");
+    }
 }

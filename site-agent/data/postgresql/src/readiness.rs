@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
@@ -12,11 +13,13 @@ use tierce_driver_api::background_scan::{BackgroundScan, ScanSchedule};
 use tierce_driver_api::tools::blocking;
 use tierce_ticket::data::{StandbyName, WarningKind};
 use tierce_ticket::ids::CopyName;
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use crate::check::{
     NEEDS_ALTER_SYSTEM, find_latent_problems, find_mode_problem, find_unlogged_table_problem,
 };
+use crate::hba_bypass::AccessDenied;
 use crate::observe::{ServerStatus, reuse_or_connect};
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
@@ -99,6 +102,9 @@ impl Postgresql {
             .or(local)
             .or(hba_error)
             .or(mode_problem)
+            .or_else(|| {
+                find_unbound_address(&status.listen_addresses, self.server.lock_file()?.port)
+            })
             .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()))
             .or_else(|| self.poll_unlogged_table_scan());
 
@@ -120,10 +126,11 @@ impl Postgresql {
     /// A server that is stopped or full has no such error.
     pub(crate) async fn find_local_login_error(&self) -> Option<String> {
         let error = Session::check_login(&self.server).await.err()?;
-        let user = &self.server.user;
-        error
-            .is::<LoginRejected>()
-            .then(|| format!("{error:#}; pg_hba.conf needs: local all {user} peer"))
+        if error.is::<AccessDenied>() {
+            let user = &self.server.user;
+            return Some(format!("{error:#}; pg_hba.conf needs: local all {user} peer"));
+        }
+        error.is::<LoginRejected>().then(|| format!("{error:#}"))
     }
 
     /// Ignores a copy that is down or unreachable, because status shows that already.
@@ -145,6 +152,18 @@ impl Postgresql {
     }
 }
 
+/// PostgreSQL starts without an address that the host lacks just then, and never tries it again.
+/// A socket that does not listen cannot get in the server's way, and starts no process.
+fn find_unbound_address(listen_addresses: &str, port: u16) -> Option<String> {
+    let is_free = |ip: &IpAddr| {
+        let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        socket.is_ok_and(|s| s.set_reuseaddr(true).is_ok() && s.bind((*ip, port).into()).is_ok())
+    };
+    let ip =
+        listen_addresses.split(',').filter_map(|host| host.trim().parse().ok()).find(is_free)?;
+    Some(format!("it does not listen on {ip}; stop the server, and Tierce starts it again"))
+}
+
 fn connected_copies(status: &ServerStatus) -> BTreeSet<CopyName> {
     let standbys =
         status.senders.iter().filter_map(|sender| sender.name.parse::<StandbyName>().ok());
@@ -160,4 +179,18 @@ pub(crate) fn parse_rejection(error: &str) -> Option<&str> {
         .iter()
         .any(|word| reason.contains(word))
         .then(|| reason.trim_start_matches("FATAL:").trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_present_address_without_a_listener_is_unbound() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        assert_eq!(find_unbound_address("*, localhost, 127.0.0.1", port), None);
+        let text = find_unbound_address("127.0.0.1, 127.0.0.2", port).unwrap();
+        assert!(text.contains("127.0.0.2"), "{text}");
+    }
 }

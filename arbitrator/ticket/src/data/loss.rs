@@ -331,9 +331,11 @@ impl ReplicationState {
             }
             None => {
                 let mut copies = self.copies_at_sites(ownership.allowed_sites).into_iter();
-                match copies
-                    .find(|other| other != name && self.may_be_newer(other, system_id, position))
-                {
+                match copies.find(|other| {
+                    other != name
+                        && (self.may_be_newer(other, system_id, position)
+                            || self.may_overstate_position(name, other))
+                }) {
                     Some(other) => PromotionBlocker::OtherCopyMayBeNewer(other),
                     None => return Ok(Some(self.no_loss())),
                 }

@@ -297,6 +297,7 @@ impl CopyManager {
             warnings: observation.warnings.clone(),
             system_id: observation.system_id.clone(),
             position: observation.position,
+            log_origin: observation.log_origin.clone(),
             streaming: observation.streaming,
             unauthorized_timeline: self.unauthorized_timeline,
             unused_timeline: self
@@ -499,11 +500,12 @@ impl CopyContext<'_> {
             .is_none_or(|elected| elected && !self.has_reported_position(self.local_copy))
     }
 
-    /// The ledger judges a promotion by the copy's last report, apart from its position (B3, O4).
+    /// The ledger judges a promotion by the last report, apart from its position (B3, D10, O4).
     fn has_unreported_disk_state(&self) -> bool {
         let (now, data) = (self.observation, self.replication_state);
         data.copies.get(self.local_copy).is_some_and(|CopyRecord { report, .. }| {
             report.freshness != now.freshness
+                || report.log_origin != now.log_origin
                 || report.missing_offset < now.lost_offset
                 || data.max_loss.unit() == Unit::Time && report.streaming != now.streaming
         })

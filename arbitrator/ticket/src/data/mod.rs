@@ -1,5 +1,5 @@
 //! Data that follows a ticket: which copy accepts writes, how far the others are behind, and what a
-//! takeover would lose (D1 to D9).
+//! takeover would lose (D1 to D10).
 //!
 //! A site has one copy, or one on each of several nodes. The rules are the same for all copies.
 //!
@@ -17,6 +17,7 @@
 //! | `maintenance.rs` | pauses and restarts that an operator has requested |
 //! | `manager.rs` | chooses what a machine does with its own copy |
 //! | `observation.rs` | what a driver observes of its store |
+//! | `origin.rs` | finds a copy that has diverged without a change of its timeline |
 //! | `progress.rs` | positions that the voters keep in memory |
 //! | `synchronous.rs` | chooses the standbys that commits wait for |
 
@@ -26,6 +27,7 @@ mod loss;
 mod maintenance;
 mod manager;
 mod observation;
+mod origin;
 mod progress;
 mod synchronous;
 #[cfg(test)]
@@ -48,6 +50,7 @@ pub use observation::{
     CommitWait, Freshness, ParseStandbyNameError, StandbyId, StandbyName, StoreHealth,
     StoreObservation, StoreWarnings, WarningKind,
 };
+pub use origin::{LogEnd, LogOrigin};
 pub use progress::{ProgressMark, ProgressMarks, ProgressStamp};
 pub use synchronous::{NameDispute, NameDisputes};
 
@@ -125,6 +128,7 @@ pub struct CopyReport {
     pub system_id: String,
     /// The durable position, or `None` if the store cannot report one.
     pub position: Option<Position>,
+    pub log_origin: LogOrigin,
     /// The store is receiving another copy's log.
     pub streaming: bool,
     /// The random part of the standby's name (O4).
@@ -190,6 +194,10 @@ pub struct ReplicationState {
     /// The furthest offset along the primary's history that any copy has reported since the latest
     /// promotion.
     pub max_offset: u64,
+    /// The furthest offset that the primary has reported while it accepted writes (D10).
+    pub primary_offset: u64,
+    /// Where a former primary has last reported the end of its own timeline (D10).
+    pub primary_log_end: Option<LogEnd>,
     pub ceiling: Ceiling,
     /// The offset that a copy must have reached if `max-loss` is a duration. Each promotion and
     /// each change of `max-loss` resets it, and the primary's reports raise it.
@@ -556,8 +564,12 @@ impl ReplicationState {
         let copy = self.bump_revision(name);
         let is_stuck = report.health == StoreHealth::Stuck;
         let became_stuck = is_stuck && copy.report.health != StoreHealth::Stuck;
-        copy.report = report.clone();
+        let previous = std::mem::replace(&mut copy.report, report.clone());
         copy.tainted = taints || (copy.tainted && report.rejoin_note.is_none());
+        if let Some(position) = report.position.filter(|_| report.primary.is_some()) {
+            self.primary_offset = self.primary_offset.max(position.offset);
+        }
+        self.check_log_origin(name, previous.position);
         if self.forks.is_empty() || report.system_id == self.system_id {
             self.max_timeline = self.max_timeline.max(timeline);
         }
@@ -660,7 +672,7 @@ impl ReplicationState {
         system_id.clone_into(&mut self.system_id);
         (self.max_timeline, self.max_offset) = (fork.timeline, fork.from.offset);
         (self.ceiling, self.primary_demoted, self.accepted_loss) = (ceiling, false, None);
-        self.floor = fork.from.offset;
+        (self.floor, self.primary_offset) = (fork.from.offset, fork.from.offset);
         self.synchronous.clear();
         // The new timeline may never reach the offset that would end the other disputes.
         self.disputes.retain(|_, dispute| dispute.id.is_some());

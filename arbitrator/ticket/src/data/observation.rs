@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CopyRole, Position};
+use super::{CopyRole, LogOrigin, Position};
 use crate::entry::Note;
 use crate::ids::CopyName;
 
@@ -138,6 +138,7 @@ pub struct StoreObservation {
     /// The end of the log that the copy has written or received, if that is beyond `position`.
     #[serde(rename = "written")]
     pub written_offset: u64,
+    pub log_origin: LogOrigin,
     /// Primary only: the offset that each connected standby has reached.
     pub replicas: BTreeMap<StandbyName, u64>,
     /// Primary only: the names under which more than one standby is connected (O4).

@@ -87,7 +87,7 @@ impl ReplicationState {
             && report.primary.as_ref().map_or(report.streaming, |primary| !primary.ceiling.enforced)
     }
 
-    fn is_on_latest_timeline(&self, position: Position) -> bool {
+    pub(super) fn is_on_latest_timeline(&self, position: Position) -> bool {
         self.latest_fork().is_some_and(|fork| fork.timeline == position.timeline)
     }
 
@@ -110,6 +110,9 @@ impl ReplicationState {
         }
         let offset = rules::d9_remembered_offset(mark.position.offset);
         self.max_offset = self.max_offset.max(offset);
+        if self.was_promoted_last(name) {
+            self.primary_offset = self.primary_offset.max(offset);
+        }
         self.raise_synchronous_offset(name, offset);
         // A mark of a later epoch belongs to a report that the ledger has not accepted.
         if let Some(copy) = self.copies.get_mut(name)

@@ -1,6 +1,7 @@
 //! Tests of the data rules for cases that the model checker's two well-behaved stores never reach.
 
 mod failed_promotion;
+mod log_origin;
 
 use super::*;
 

@@ -23,6 +23,8 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "mariadb-feed",
     "valkey-accidents",
     "patroni-accidents",
+    "patroni-backups",
+    "postgresql-hidden-faults",
     "stalled-disks",
     "unit-lifecycle",
     "unit-nodes",
@@ -112,6 +114,8 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("node-maintenance", &["tests/machines/pages/node-maintenance.md"]),
     ("partial-site-stop", &["tests/machines/pages/partial-site-stop.md"]),
     ("patroni-accidents", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-accidents.md"]),
+    ("patroni-backups", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-backups.md"]),
+    ("postgresql-hidden-faults", &["tests/machines/pages/postgresql-hidden-faults.md"]),
     ("postgresql-accidents", &["tests/machines/pages/postgresql-accidents.md"]),
     ("postgresql-savepoints", &["tests/machines/pages/postgresql-savepoints.md"]),
     (

@@ -233,6 +233,8 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "mariadb-accidents",
                 "mariadb-feed",
                 "patroni-accidents",
+                "patroni-backups",
+                "postgresql-hidden-faults",
             ],
         )
     })

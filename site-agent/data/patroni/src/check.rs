@@ -64,7 +64,8 @@ pub(crate) async fn find_problems(
     problems.retain(|_, text| !text.is_empty());
     let obstacle = conf_errors::find_error(session).await?.or(session.find_hba_error().await);
     problems.extend(obstacle.map(|text| (WarningKind::Promotion, text)));
-    if let Some(text) = conf_errors::find_disabled_line(session).await? {
+    let disabled_line = conf_errors::find_disabled_line(session).await?;
+    if let Some(text) = disabled_line.or(session.find_hba_conflict().await) {
         problems.entry(WarningKind::Other).or_insert(text);
     }
     Ok(problems)

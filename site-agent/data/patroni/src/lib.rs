@@ -37,7 +37,7 @@ use tierce_postgresql::observe::{ServerStatus, StatusReader};
 use tierce_postgresql::remote::RemoteServer;
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::{Session, quote_literal};
-use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
+use tierce_postgresql::{access_fault, fallback, prepare, rejoin, synchronous, tls_key};
 use tierce_ticket::data::{
     CommitWait, CopyRole, StandbyName, StoreHealth, StoreObservation, StoreWarnings, WarningKind,
 };
@@ -132,8 +132,8 @@ impl Patroni {
         RestClient::new(url, config.api_access(), timeout)
     }
 
-    fn remote_server(&self, peer: &Peer) -> Result<RemoteServer> {
-        let Endpoint { host, port } = peer.address.parse()?;
+    fn remote_server(&self, address: &str) -> Result<RemoteServer> {
+        let Endpoint { host, port } = address.parse()?;
         let config = PatroniConfig::load(self.config_file())?;
         Ok(RemoteServer {
             replication_env: config.login_env("replication")?,
@@ -372,9 +372,13 @@ impl Driver for Patroni {
             self.readiness.borrow_mut().record_start(time);
         }
         let others = self.spec.other_copies().count();
+        let peers = || {
+            let addresses = self.spec.other_copies().filter_map(|c| self.spec.addresses.get(c));
+            addresses.filter_map(|address| self.remote_server(address).ok()).collect()
+        };
         let mut observation = self
             .status_reader
-            .observe(&server, others, |status| membership.upstream(&status.restore_command))
+            .observe(&server, others, peers, |status| membership.upstream(&status.restore_command))
             .await?;
         if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
             && self.stays_closed().await
@@ -450,6 +454,11 @@ impl Driver for Patroni {
         if let Err(error) = self.reconcile_fallback().await {
             warnings.entry(WarningKind::Other).or_insert_with(|| format!("{error:#}"));
         }
+        if server.needs_temporary_rule()
+            && let Some(text) = server.find_login_error().await
+        {
+            warnings.entry(WarningKind::Other).or_insert(text);
+        }
         self.warnings.replace(warnings);
         self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?)
     }
@@ -508,8 +517,9 @@ impl Driver for Patroni {
                  patronictl -c {file} switchover"
             );
         }
-        let (server, remote) = (self.server(), self.remote_server(upstream)?);
+        let (server, remote) = (self.server(), self.remote_server(&upstream.address)?);
         remote.identify(&server).await?;
+        self.status_reader.recheck_log_origin();
         if self.status_reader.find_removed_segment(&server, &remote, offset).await?.is_some()
             && self.server_confirms(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
         {
@@ -539,11 +549,15 @@ impl Driver for Patroni {
                 }
                 ensure!(!self.stays_closed().await, "{CLOSED_PROBLEM}");
             }
-            self.session().await?.replay_all().await?;
-            if !std::mem::take(&mut may_restart) || !self.has_outdated_limit().await? {
+            let session = self.session().await?;
+            session.replay_all().await?;
+            let must_restart = std::mem::take(&mut may_restart)
+                && (self.has_outdated_limit().await?
+                    || access_fault::needs_restart(&self.server(), &session).await?);
+            if !must_restart {
                 break;
             }
-            let _ = self.restart().await; // the old limit is better than no primary
+            let _ = self.restart().await; // the old server is better than no primary
         }
         let (_, problem) = self.inspect_cluster(REQUEST_TIMEOUT).await?;
         match self.file_problems().into_iter().next().or(problem) {
@@ -658,7 +672,7 @@ impl Driver for Patroni {
 
     async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
-        let remote = self.remote_server(source)?;
+        let remote = self.remote_server(&source.address)?;
         self.archive()?.save_backlog().await?;
         let saved = rejoin::rewind(&self.server(), &remote, &self.directory, shared_offset).await?;
         let _ = self.archive().and_then(|archive| archive.forget_backlog());
@@ -668,8 +682,8 @@ impl Driver for Patroni {
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
-        let (server, remote) = (self.server(), self.remote_server(source)?);
-        let (system, _) = remote.identify(&server).await?;
+        let (server, remote) = (self.server(), self.remote_server(&source.address)?);
+        let (system, timeline) = remote.identify(&server).await?;
         let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
         // Patroni exits if the data directory does not match the identifier in etcd.
         ensure!(
@@ -679,7 +693,7 @@ impl Driver for Patroni {
             server.home.display()
         );
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.save_backlog().await }.await;
+        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
         let main_file = self.server_config_file(&server.home)?;
         let saved = rejoin::seed(&server, &remote, &self.directory, &main_file).await?;
         self.start_rejoined(source).await;

@@ -41,6 +41,8 @@ pub struct Archive {
     is_primary_only: bool,
     archive_command: Option<String>,
     restore_command: Option<String>,
+    /// Another server has written these. A diverged copy can have other log under their names (D10).
+    foreign_timelines: Vec<u32>,
 }
 
 impl Postgresql {
@@ -89,7 +91,7 @@ pub(crate) fn expand_command(template: &str, file: &str, path: &str) -> String {
     template.split("%%").map(expand).collect::<Vec<_>>().join("%")
 }
 
-fn status_file(wal_dir: &Path, file: &str, status: &str) -> PathBuf {
+pub(crate) fn status_file(wal_dir: &Path, file: &str, status: &str) -> PathBuf {
     wal_dir.join(format!("archive_status/{file}.{status}"))
 }
 
@@ -117,7 +119,15 @@ impl Archive {
             is_primary_only: configuration.flag("archive_mode") == Some(true),
             archive_command: command.map(str::to_owned),
             restore_command: None,
+            foreign_timelines: Vec::from_iter(server.backup_timeline()),
         }
+    }
+
+    /// Leaves the timeline of another primary out of the backlog.
+    #[must_use]
+    pub fn exclude_timeline(mut self, timeline: u32) -> Self {
+        self.foreign_timelines.push(timeline);
+        self
     }
 
     /// Reads the settings from `postgresql.conf`. The result ignores `restore_command`.
@@ -173,7 +183,14 @@ impl Archive {
 
     /// The files in `pg_wal` that a demotion leaves to the driver.
     pub(crate) fn server_backlog(&self) -> Result<Vec<String>> {
-        if self.is_primary_only { list_backlog(&self.wal_dir()) } else { Ok(Vec::new()) }
+        let mut files =
+            if self.is_primary_only { list_backlog(&self.wal_dir())? } else { Vec::new() };
+        for timeline in &self.foreign_timelines {
+            // A promotion leaves its parent's last segment as a partial one.
+            let prefix = format!("{timeline:08X}");
+            files.retain(|file| !file.starts_with(&prefix) || file.contains('.'));
+        }
+        Ok(files)
     }
 
     pub(crate) fn has_work(&self, is_standby: bool) -> Result<bool> {
@@ -247,7 +264,8 @@ impl Archive {
 
     /// A rewind also copies the marks of the primary's backlog, which the primary archives itself.
     pub fn forget_backlog(&self) -> Result<()> {
-        self.server_backlog()?.iter().try_for_each(|file| mark_done(&self.wal_dir(), file))
+        let archive = Self { foreign_timelines: Vec::new(), ..self.clone() };
+        archive.server_backlog()?.iter().try_for_each(|file| mark_done(&self.wal_dir(), file))
     }
 
     /// Archives the spool, and at a standby also what has not fitted into it.

@@ -146,7 +146,7 @@ impl Postgresql {
         }
         problems.extend(self.find_configuration_error().await);
         // A check must change no file, and a session would then need a temporary rule.
-        let login_error = self.find_local_login_error().await;
+        let login_error = self.server.find_login_error().await;
         let session = if login_error.is_none() { self.server.connect().await.ok() } else { None };
         if let Some(session) = &session {
             problems.extend(session.find_hba_error().await);

@@ -6,9 +6,11 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -30,11 +32,22 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 #[error("{0}")]
 pub(crate) struct AccessDenied(pub(crate) String);
 
-/// Clones share the last failure, with its time.
+/// Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HbaBypass(Arc<Mutex<Option<(Instant, String)>>>);
+pub(crate) struct HbaBypass {
+    last_failure: Arc<Mutex<Option<(Instant, String)>>>,
+    is_needed: Arc<AtomicBool>,
+}
 
 impl HbaBypass {
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_needed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_needed(&self, is_needed: bool) {
+        self.is_needed.store(is_needed, Ordering::Relaxed);
+    }
+
     /// Repeats `log_in` while a rule admits `user`. The outer error says why that does not help.
     pub(crate) async fn log_in<T>(
         &self,
@@ -43,7 +56,8 @@ impl HbaBypass {
         user: &str,
         log_in: impl AsyncFn() -> Result<T>,
     ) -> Result<Result<T>> {
-        let last_failure = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        self.set_needed(true);
+        let last_failure = || self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, cause)) = last_failure().as_ref().filter(|f| f.0.elapsed() < RETRY_DELAY) {
             bail!("{cause}");
         }
@@ -88,6 +102,11 @@ async fn find_hba_file(directory: &Path) -> Result<PathBuf> {
 /// Holds the file that is not in force.
 fn spare_path(path: &Path) -> PathBuf {
     sibling(path, "tierce-spare")
+}
+
+/// Collects the edits that have collided with a temporary rule, oldest first.
+pub(crate) fn conflict_path(path: &Path) -> PathBuf {
+    sibling(path, "tierce-conflict")
 }
 
 /// The original keeps its owner and mode, and a crash leaves one of the two in force.
@@ -154,7 +173,16 @@ impl TemporaryRule {
                 match without_rule(&fs::read(&spare)?) {
                     Some(text) if text == copied => {}
                     Some(text) if fs::read(path)? == copied => replace(text)?,
-                    _ => rename_durably(&spare, &sibling(path, "tierce-conflict"))?,
+                    _ => {
+                        let conflict = conflict_path(path);
+                        if conflict.try_exists()? {
+                            let mut file = File::options().append(true).open(conflict)?;
+                            file.write_all(&[b"\n", fs::read(&spare)?.as_slice()].concat())?;
+                            file.sync_all()?;
+                        } else {
+                            rename_durably(&spare, &conflict)?;
+                        }
+                    }
                 }
             }
         }
@@ -174,7 +202,6 @@ impl Drop for TemporaryRule {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
@@ -207,6 +234,15 @@ mod tests {
         open_file.write_all(b" twice").unwrap();
         drop(rule);
         assert_eq!(fs::read_to_string(&path).unwrap(), format!("{ORIGINAL} # edited twice"));
+
+        for edit in [" # first", " # second"] {
+            let rule = add_rule().await.unwrap();
+            open_file.write_all(b" again").unwrap();
+            fs::write(&path, fs::read_to_string(&path).unwrap() + edit).unwrap();
+            drop(rule);
+        }
+        let conflicts = fs::read_to_string(conflict_path(&path)).unwrap();
+        assert!(conflicts.contains("first") && conflicts.contains("second"), "{conflicts}");
 
         fs::write(&path, "# local all all peer\n").unwrap();
         assert!(add_rule().await.is_err());

@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+pub mod access_fault;
 mod admission;
 pub mod archive;
 mod check;
@@ -12,6 +13,7 @@ pub mod control;
 pub mod fallback;
 mod fork_segment;
 mod hba_bypass;
+mod log_origin;
 pub mod lsn;
 mod maintenance_db;
 pub mod observe;
@@ -52,6 +54,7 @@ use tokio::time::{Instant, timeout};
 use crate::archive::ArchiveTask;
 use crate::observe::{ServerStatus, StatusReader};
 use crate::params::Params;
+use crate::remote::RemoteServer;
 use crate::server::LocalServer;
 use crate::session::Session;
 use crate::upstream::parse_conninfo;
@@ -75,7 +78,7 @@ pub struct Postgresql {
     archived_timeline: Cell<u32>,
     /// Neither the upstream nor the archive has the log after this offset.
     unreachable_offset: Cell<Option<u64>>,
-    /// The position at which `detach` last stopped the server, to lower its limits.
+    /// The position at which `detach` last stopped the server.
     restarted_at_offset: Cell<u64>,
     /// The server was stopped for its recovery target, and has not been seen without one since.
     has_stopped_for_target: Cell<bool>,
@@ -151,8 +154,12 @@ impl Driver for Postgresql {
             parse_conninfo(&status.conninfo).map(|(_, upstream)| upstream)
         };
         let other_copies = self.spec.other_copies().count();
+        let peers = || {
+            let addresses = self.spec.other_copies().filter_map(|c| self.spec.addresses.get(c));
+            addresses.map(|address| RemoteServer::new(address)).collect()
+        };
         let mut observation =
-            self.status_reader.observe(server, other_copies, find_upstream).await?;
+            self.status_reader.observe(server, other_copies, peers, find_upstream).await?;
         if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
             && let Some(closed) = self.find_closed_standby().await
         {
@@ -318,7 +325,7 @@ impl Driver for Postgresql {
 
     async fn rewind(&self, source: &Peer, shared_offset: u64) -> Result<SavedData> {
         self.archive()?.save_backlog().await?;
-        let remote = remote::RemoteServer::new(&source.address);
+        let remote = RemoteServer::new(&source.address);
         let saved = rejoin::rewind(&self.server, &remote, self, shared_offset).await?;
         let _ = self.archive().and_then(|archive| archive.forget_backlog());
         self.start_after_rejoin(source).await;
@@ -326,9 +333,10 @@ impl Driver for Postgresql {
     }
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
+        let remote = RemoteServer::new(&source.address);
+        let (_, timeline) = remote.identify(&self.server).await?;
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.save_backlog().await }.await;
-        let remote = remote::RemoteServer::new(&source.address);
+        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
         let saved = rejoin::seed(&self.server, &remote, self, &self.params.config_file).await?;
         self.start_after_rejoin(source).await;
         Ok(saved)

@@ -52,10 +52,13 @@ impl MaintenanceDb {
 }
 
 /// Logs in to `postgres`, or else to `template1`. Returns the first error if both fail.
-pub(crate) async fn connect(server: &LocalServer, kind: SessionKind) -> Result<Session> {
-    match Session::connect_to_database(server, kind, "postgres").await {
+pub(crate) async fn connect<F>(log_in: impl Fn(&'static str) -> F) -> Result<Session>
+where
+    F: Future<Output = Result<Session>>,
+{
+    match log_in("postgres").await {
         Err(error) if error.is::<DatabaseUnavailable>() => {
-            Session::connect_to_database(server, kind, "template1").await.map_err(|_| error)
+            log_in("template1").await.map_err(|_| error)
         }
         result => result,
     }

@@ -12,18 +12,21 @@ use tierce_ticket::data::{
 };
 use tierce_ticket::ids::CopyName;
 
+use crate::access_fault::{AccessFault, has_lost_shared_memory};
 use crate::admission::AdmissionProbe;
 use crate::control::PostmasterStatus;
+use crate::log_origin::{OriginCheck, ShutdownCheckpoint};
 use crate::lsn::{Lsn, WalLayout};
 use crate::maintenance_db::MaintenanceDb;
 use crate::rejoin;
+use crate::remote::RemoteServer;
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{ConnectionRefused, Session, SessionKind};
 use crate::synchronous::parse_names;
 use crate::wal_damage::{DamageTracker, FinalLog};
 
 /// The result of `status.sql`. Offsets count bytes of the log.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub struct ServerStatus {
     pub is_standby: bool,
     /// The setting `primary_conninfo`.
@@ -38,12 +41,11 @@ pub struct ServerStatus {
     pub(crate) written_offset: u64,
     /// How far the WAL receiver has flushed since the server's start, or 0.
     pub(crate) received_offset: u64,
-    pub(crate) segment_bytes: u64,
     pub(crate) primary_timeline: Option<u32>,
     /// The standby follows nobody, and has applied all of its log.
     pub(crate) is_replay_complete: bool,
-    /// Present only if the replay is complete.
-    pub(crate) wal_layout: Option<WalLayout>,
+    pub(crate) wal_layout: WalLayout,
+    pub(crate) shutdown_checkpoint: Option<ShutdownCheckpoint>,
     pub(crate) is_replay_paused: bool,
     pub(crate) is_replay_delayed: bool,
     pub(crate) max_wal_senders: usize,
@@ -189,6 +191,7 @@ pub struct StatusReader {
     /// Only a standby needs it. At a primary, monitoring tools would take it for a replica.
     wal_sender: RefCell<Option<Session>>,
     admission: RefCell<AdmissionProbe>,
+    origin: OriginCheck,
     pub(crate) wal_scan: crate::closed::SharedScan,
     pub(crate) damage: DamageTracker,
 }
@@ -210,11 +213,18 @@ impl StatusReader {
         reuse_or_connect(&self.wal_sender, connect).await?.timeline().await
     }
 
+    /// For a standby that reaches its upstream, but gets no log.
+    pub fn recheck_log_origin(&self) {
+        self.origin.invalidate();
+    }
+
     /// `upstream` is called if the server has a position, and returns the copy that it follows.
+    /// `peers` is called rarely, and returns the servers of the other copies.
     pub async fn observe(
         &self,
         server: &LocalServer,
         other_copies: usize,
+        peers: impl FnOnce() -> Vec<RemoteServer>,
         upstream: impl FnOnce(&ServerStatus) -> Option<CopyName>,
     ) -> Result<StoreObservation> {
         let is_unfinished = rejoin::is_unfinished(&server.home);
@@ -223,13 +233,9 @@ impl StatusReader {
             if is_unfinished || rejoin::is_empty(&server.directory)? {
                 return Ok(with_role(CopyRole::Empty));
             }
-            let mut observation = with_role(CopyRole::Stopped);
             // A move then need not wait until the old primary has started again.
-            if let Some((system_id, position)) = server.read_final_position().await {
-                observation.system_id = system_id.to_string();
-                observation.position = Some(position);
-            }
-            return Ok(observation);
+            let observation = server.observe_final_position().await.unwrap_or_default();
+            return Ok(StoreObservation { role: CopyRole::Stopped, ..observation });
         }
         let directory = server.directory.display();
         ensure!(!is_unfinished, "a server runs in {directory}, which is half rewound: stop it");
@@ -250,20 +256,29 @@ impl StatusReader {
             Ok((status, timeline)) => {
                 let mut observation = status.to_observation(timeline, other_copies);
                 observation.upstream = observation.position.and_then(|_| upstream(&status));
-                if let Some(text) = find_missing_socket(server) {
-                    observation.warnings.insert(WarningKind::Promotion, text);
+                if observation.role == CopyRole::Standby {
+                    let check = self.origin.classify(server, &status, timeline, peers);
+                    observation.log_origin = Box::pin(check).await?;
                 }
                 if let Some(lock) = server.lock_file()
                     && self.admission.borrow_mut().poll(lock, Instant::now())
                 {
                     observation.health = StoreHealth::Busy;
                 }
-                if status.is_standby && lacks_room_for_promotion(server, status.segment_bytes) {
+                if observation.position.is_some()
+                    && let Some(fault) = AccessFault::find(server, &status.listen_addresses).await
+                {
+                    fault.annotate(&mut observation);
+                }
+                let layout = status.wal_layout;
+                if status.is_standby && lacks_room_for_promotion(server, layout.segment_size.get())
+                {
                     observation.health = StoreHealth::Stuck;
                     observation.problem = Some("the disk of pg_wal is full".to_owned());
                 } else if status.is_standby {
                     let received = Lsn(status.received_offset);
-                    let final_log = status.wal_layout.map(|layout| FinalLog { layout, received });
+                    let final_log =
+                        status.is_replay_complete.then_some(FinalLog { layout, received });
                     self.damage.annotate(server, &mut observation, final_log).await?;
                 }
                 Ok(observation)
@@ -279,6 +294,11 @@ impl StatusReader {
                     problem,
                     ..with_role(CopyRole::Unknown)
                 })
+            }
+            Err(_) if has_lost_shared_memory(server).await => {
+                let mut observation = with_role(CopyRole::Unknown);
+                AccessFault::DeletedSharedMemory.annotate(&mut observation);
+                Ok(observation)
             }
             Err(error) if error.is::<ConnectionRefused>() => {
                 Ok(classify_refusal(server.lock_file().map(|lock| lock.status)))
@@ -312,14 +332,6 @@ pub(crate) async fn reuse_or_connect(
     let session = connect.await?;
     kept.replace(Some(session.clone()));
     Ok(session)
-}
-
-/// The kept sessions outlive the socket's file, but a change of role needs new ones.
-fn find_missing_socket(server: &LocalServer) -> Option<String> {
-    let lock = server.lock_file().filter(|lock| lock.socket_dir.starts_with('/'))?;
-    let path = format!("{}/.s.PGSQL.{}", lock.socket_dir, lock.port);
-    matches!(fs::exists(&path), Ok(false))
-        .then(|| format!("its socket {path} is gone; stop the server, and Tierce starts it again"))
 }
 
 /// A promotion copies one segment, and writes a few small files. The probe of the storage misses

@@ -4,16 +4,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use tierce_driver_api::Result;
 use tierce_driver_api::background_scan::{BackgroundScan, ScanSchedule};
 use tierce_driver_api::tools::blocking;
+use tierce_driver_api::{Error, Result};
 use tierce_ticket::data::{StandbyName, WarningKind};
 use tierce_ticket::ids::CopyName;
-use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use crate::check::{
@@ -23,6 +21,7 @@ use crate::hba_bypass::AccessDenied;
 use crate::observe::{ServerStatus, reuse_or_connect};
 use crate::reconcile::PEER_QUERY_TIMEOUT;
 use crate::remote::RemoteServer;
+use crate::server::LocalServer;
 use crate::session::{LoginRejected, Session};
 use crate::upstream::parse_conninfo;
 use crate::{Postgresql, conf_errors, rejoin};
@@ -53,6 +52,24 @@ pub(crate) struct UnloggedTableScan {
     background: BackgroundScan,
     /// Kept between scans, because each login starts a process.
     session: RefCell<Option<Session>>,
+}
+
+impl LocalServer {
+    /// Returns true if `pg_hba.conf` has refused the last login of this process.
+    pub fn needs_temporary_rule(&self) -> bool {
+        self.hba_bypass.is_needed()
+    }
+
+    /// Tries a new login. A server that is stopped or full has no such error.
+    pub async fn find_login_error(&self) -> Option<String> {
+        let error = Session::check_login(self).await.err();
+        self.hba_bypass.set_needed(error.as_ref().is_some_and(Error::is::<AccessDenied>));
+        let error = error?;
+        if error.is::<AccessDenied>() {
+            return Some(format!("{error:#}; pg_hba.conf needs: local all {} peer", self.user));
+        }
+        error.is::<LoginRejected>().then(|| format!("{error:#}"))
+    }
 }
 
 impl Postgresql {
@@ -88,7 +105,7 @@ impl Postgresql {
         let (mut local, mut remote) = (None, None);
         if !is_checked {
             session.remove_temporary_rule(&self.server).await;
-            local = self.find_local_login_error().await;
+            local = self.server.find_login_error().await;
             remote = self.find_remote_login_error(check.peers.iter()).await;
             self.login_check.replace((local.is_none() && remote.is_none()).then_some(check));
         }
@@ -102,9 +119,6 @@ impl Postgresql {
             .or(local)
             .or(hba_error)
             .or(mode_problem)
-            .or_else(|| {
-                find_unbound_address(&status.listen_addresses, self.server.lock_file()?.port)
-            })
             .or_else(|| is_locked.then(|| NEEDS_ALTER_SYSTEM.to_owned()))
             .or_else(|| self.poll_unlogged_table_scan());
 
@@ -118,19 +132,10 @@ impl Postgresql {
         let rewind =
             if status.is_standby { None } else { self.find_rewind_problem(session).await? };
         let disabled_line = conf_errors::find_disabled_line(session).await?;
-        let other = remote.or(disabled_line).or(layout).or(latent).or(rewind).or(scan_failure);
+        let own_edit = disabled_line.or(session.find_hba_conflict().await);
+        let other = remote.or(own_edit).or(layout).or(latent).or(rewind).or(scan_failure);
         self.set_warning(WarningKind::Other, other);
         Ok(())
-    }
-
-    /// A server that is stopped or full has no such error.
-    pub(crate) async fn find_local_login_error(&self) -> Option<String> {
-        let error = Session::check_login(&self.server).await.err()?;
-        if error.is::<AccessDenied>() {
-            let user = &self.server.user;
-            return Some(format!("{error:#}; pg_hba.conf needs: local all {user} peer"));
-        }
-        error.is::<LoginRejected>().then(|| format!("{error:#}"))
     }
 
     /// Ignores a copy that is down or unreachable, because status shows that already.
@@ -152,18 +157,6 @@ impl Postgresql {
     }
 }
 
-/// PostgreSQL starts without an address that the host lacks just then, and never tries it again.
-/// A socket that does not listen cannot get in the server's way, and starts no process.
-fn find_unbound_address(listen_addresses: &str, port: u16) -> Option<String> {
-    let is_free = |ip: &IpAddr| {
-        let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-        socket.is_ok_and(|s| s.set_reuseaddr(true).is_ok() && s.bind((*ip, port).into()).is_ok())
-    };
-    let ip =
-        listen_addresses.split(',').filter_map(|host| host.trim().parse().ok()).find(is_free)?;
-    Some(format!("it does not listen on {ip}; stop the server, and Tierce starts it again"))
-}
-
 fn connected_copies(status: &ServerStatus) -> BTreeSet<CopyName> {
     let standbys =
         status.senders.iter().filter_map(|sender| sender.name.parse::<StandbyName>().ok());
@@ -179,18 +172,4 @@ pub(crate) fn parse_rejection(error: &str) -> Option<&str> {
         .iter()
         .any(|word| reason.contains(word))
         .then(|| reason.trim_start_matches("FATAL:").trim())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_present_address_without_a_listener_is_unbound() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
-        assert_eq!(find_unbound_address("*, localhost, 127.0.0.1", port), None);
-        let text = find_unbound_address("127.0.0.1, 127.0.0.2", port).unwrap();
-        assert!(text.contains("127.0.0.2"), "{text}");
-    }
 }

@@ -82,6 +82,12 @@ impl LocalServer {
         fs::read_to_string(self.directory.join("PG_VERSION")).ok()?.trim().parse().ok()
     }
 
+    /// The timeline of the base backup from which the copy was made. A rewind's label has none.
+    pub(crate) fn backup_timeline(&self) -> Option<u32> {
+        let label = fs::read_to_string(self.directory.join("backup_label.old")).ok()?;
+        label.lines().find_map(|line| line.strip_prefix("START TIMELINE: "))?.parse().ok()
+    }
+
     /// One of PostgreSQL's programs, in the version of the data and with English messages.
     pub fn command(&self, program: &str) -> Command {
         let packaged = self.version().into_iter().chain((14..40).rev()).flat_map(|version| {
@@ -128,7 +134,7 @@ impl LocalServer {
     }
 
     pub(crate) async fn connect_as(&self, kind: SessionKind) -> Result<Session> {
-        crate::maintenance_db::connect(self, kind).await
+        crate::maintenance_db::connect(|name| Session::connect_to_database(self, kind, name)).await
     }
 
     /// The timeline that the running server writes or replays.

@@ -20,7 +20,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::control::LockFile;
-use crate::hba_bypass::{AccessDenied, remove_leftover};
+use crate::hba_bypass::{AccessDenied, conflict_path, remove_leftover};
+use crate::maintenance_db;
 use crate::server::LocalServer;
 
 /// The search path keeps a plain role's function or operator from replacing a built-in one. The
@@ -78,6 +79,11 @@ pub(crate) struct LoginRejected(String);
 #[error("{0}")]
 pub(crate) struct DatabaseUnavailable(String);
 
+/// A new backend cannot open one of the server's files.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct MissingFile(String);
+
 /// Each kind counts against a limit of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
@@ -116,12 +122,7 @@ impl Session {
         let lock = server.lock_file().context(NO_LOCK_FILE)?;
         let options = format!("{} {SUPERUSER_OPTIONS}", session_options(server));
         let log_in = |name| Self::log_in_once(server, &lock, SessionKind::Ordinary, name, &options);
-        match log_in("postgres").await {
-            Err(error) if error.is::<DatabaseUnavailable>() => {
-                log_in("template1").await.map(drop).map_err(|_| error)
-            }
-            result => result.map(drop),
-        }
+        maintenance_db::connect(log_in).await.map(drop)
     }
 
     async fn log_in(
@@ -245,6 +246,13 @@ impl Session {
             .then(|| format!("the server cannot restart until you correct pg_hba.conf: {error}"))
     }
 
+    /// Names the file with an edit of `pg_hba.conf` that a temporary rule has displaced.
+    pub async fn find_hba_conflict(&self) -> Option<String> {
+        let hba_file = self.value::<PathBuf>("show hba_file").await.ok()?.canonicalize().ok()?;
+        let file = Some(conflict_path(&hba_file)).filter(|file| file.exists())?;
+        Some(format!("an edit is not in force; merge and delete {}", file.display()))
+    }
+
     /// Has no time limit.
     pub async fn wait_until(&self, condition: &str) -> Result<()> {
         wait_until(Duration::MAX, async || self.query_bool(condition).await).await.map(drop)
@@ -321,6 +329,7 @@ fn classify_login_error(error: tokio_postgres::Error, user: &str) -> Error {
     }
     let cause = match code {
         "3D000" | "55000" => DatabaseUnavailable(describe(error).to_string()).into(),
+        "58P01" => MissingFile(describe(error).to_string()).into(),
         // The library fails without a code if it has no password, or lacks the server's method.
         "" | "28000" | "28P01" => AccessDenied(format!("{:#}", describe(error))).into(),
         _ => describe(error),

@@ -8,10 +8,11 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 use tierce_driver_api::tools::{blocking, wait_until};
 use tierce_driver_api::{Result, bail, ensure};
-use tierce_ticket::data::Position;
+use tierce_ticket::data::{Position, StoreObservation};
 use tokio::time::{Instant, timeout};
 
 use crate::control::{ClusterState, ControlData};
+use crate::log_origin::read_local_origin;
 use crate::observe::ServerStatus;
 use crate::server::{LocalServer, NO_TICKET};
 use crate::session::Session;
@@ -147,9 +148,9 @@ impl LocalServer {
         Ok(())
     }
 
-    /// Returns the system identifier and the end of the log, if the stopped server was a primary,
-    /// has shut down cleanly, and will start as a standby. Its last record is then the checkpoint.
-    pub(crate) async fn read_final_position(&self) -> Option<(u64, Position)> {
+    /// Describes the end of the log, if the stopped server was a primary, has shut down cleanly,
+    /// and will start as a standby. Its last record is then the checkpoint.
+    pub(crate) async fn observe_final_position(&self) -> Option<StoreObservation> {
         let ControlData { state, system_identifier, wal_layout, timeline, checkpoint, .. } =
             self.control_data().await.ok()?;
         (state == ClusterState::ShutDown && self.is_marked_standby()).then_some(())?;
@@ -162,7 +163,12 @@ impl LocalServer {
             Ok(u32::from_ne_bytes(xl_tot_len))
         });
         let end = wal_layout.record_end(checkpoint, length.await.ok()?)?;
-        Some((system_identifier, Position { timeline, offset: end.0 }))
+        Some(StoreObservation {
+            system_id: system_identifier.to_string(),
+            position: Some(Position { timeline, offset: end.0 }),
+            log_origin: read_local_origin(self, wal_layout, timeline, checkpoint).await.ok()?,
+            ..StoreObservation::default()
+        })
     }
 
     async fn stop_with(&self, work: &ShutdownWork, time_limit: Duration) -> Result<()> {

@@ -8,11 +8,16 @@ select is_standby, conninfo, synchronous_names,
     case when is_standby then 0 else pg_current_wal_lsn() - '0/0' end written_offset,
     coalesce(pg_last_wal_receive_lsn(), '0/0') - '0/0' received_offset,
     ('x' || left(pg_walfile_name(flushed), 8))::bit(32)::bigint primary_timeline,
-    (pg_control_init()).bytes_per_wal_segment segment_bytes,
     is_replay_complete,
-    case when is_replay_complete then (select json_build_object('alignment', max_data_alignment,
-        'page_size', wal_block_size, 'segment_size', bytes_per_wal_segment)
-        from pg_control_init()) end wal_layout,
+    (select json_build_object('alignment', max_data_alignment, 'page_size', wal_block_size,
+        'segment_size', bytes_per_wal_segment) from pg_control_init()) wal_layout,
+    -- Any other checkpoint follows its redo point, or belongs to a promotion.
+    case when is_standby then (select json_build_object('timeline', timeline_id,
+            'offset', checkpoint_lsn - '0/0',
+            'precedes_replay', checkpoint_lsn = (pg_control_recovery()).min_recovery_end_lsn,
+            'archives_received_log', current_setting('archive_mode') = 'always')
+        from pg_control_checkpoint()
+        where checkpoint_lsn = redo_lsn and timeline_id = prev_timeline_id) end shutdown_checkpoint,
     case when is_standby then pg_is_wal_replay_paused() else false end is_replay_paused,
     current_setting('recovery_min_apply_delay') <> '0' is_replay_delayed,
     exists (select from pg_stat_wal_receiver where status = 'streaming') is_streaming,

@@ -18,7 +18,7 @@ use crate::remote::{NETWORK_TIMEOUTS, RemoteServer};
 use crate::session::Session;
 use crate::settings::RECOVERY_TARGETS;
 use crate::slots::{CAN_SYNC_SLOTS, slot_name};
-use crate::{Postgresql, conf_errors};
+use crate::{Postgresql, access_fault, conf_errors};
 
 const STREAM_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A WAL receiver says "streaming" before the primary has answered its request.
@@ -182,6 +182,7 @@ impl Postgresql {
         }
         let remote = RemoteServer::new(address);
         remote.identify(&self.server).await?;
+        self.status_reader.recheck_log_origin();
         let Some(segment) =
             self.status_reader.find_removed_segment(&self.server, &remote, offset).await?
         else {
@@ -223,7 +224,7 @@ impl Postgresql {
             self.search_archive(timeline).await
         };
         tokio::try_join!(replay, search_archive)?;
-        self.stop_for_lowered_limits(&session).await
+        self.stop_if_restart_is_needed(&session).await
     }
 
     async fn search_archive(&self, timeline: u32) -> Result<()> {
@@ -233,12 +234,17 @@ impl Postgresql {
         Ok(())
     }
 
-    /// A promotion would log this server's old limits again. So it stops once the log has the lower
-    /// ones, and the agent starts it. That happens once for each position, so it cannot loop.
-    async fn stop_for_lowered_limits(&self, session: &Session) -> Result<()> {
+    /// A promotion would log this server's old limits again, although the log has lower ones.
+    async fn has_outdated_limits(&self, session: &Session) -> Result<bool> {
         let lowered = self.lowered_limits(session).await?;
-        if lowered.is_empty()
-            || limits_above(&lowered, &self.server.control_data().await?.limits).is_empty()
+        Ok(!lowered.is_empty()
+            && !limits_above(&lowered, &self.server.control_data().await?.limits).is_empty())
+    }
+
+    /// The agent then starts the server. That happens once for each position, so it cannot loop.
+    async fn stop_if_restart_is_needed(&self, session: &Session) -> Result<()> {
+        if !self.has_outdated_limits(session).await?
+            && !access_fault::needs_restart(&self.server, session).await?
         {
             return Ok(());
         }

@@ -174,6 +174,16 @@ impl WalScan {
         }
     }
 
+    /// Returns the offsets that a switch has skipped just before the scan's first record. The range
+    /// omits both ends, because a server can report those.
+    pub(crate) fn find_preceding_padding(&mut self) -> Option<Range<u64>> {
+        let (_, _, record) = self.read_record(self.end).ok()??;
+        let link = u64::from_ne_bytes(field(&record, 8).ok()?);
+        let (_, end, previous) = self.read_record(link).ok()??;
+        let segment_end = end.next_multiple_of(self.layout.segment_size.get());
+        (record_kind(&previous) == SWITCH).then_some(end + 1..segment_end)
+    }
+
     fn header_bytes(&self, page_start: u64) -> u64 {
         let is_first = page_start % self.layout.segment_size == 0;
         let header = if is_first { SEGMENT_HEADER_BYTES } else { PAGE_HEADER_BYTES };
@@ -184,7 +194,7 @@ impl WalScan {
     pub(crate) fn find_closed_end(&mut self) -> Result<Option<Lsn>> {
         self.page = None;
         while let Some((start, mut end, record)) = self.read_record(self.end)? {
-            match (record[17], record[16] & 0xF0) {
+            match record_kind(&record) {
                 SHUTDOWN_CHECKPOINT => return Ok(None),
                 RUNNING_XACTS if self.opens_standby(&record)? => return Ok(None),
                 SWITCH => end = end.next_multiple_of(self.layout.segment_size.get()),
@@ -256,6 +266,10 @@ impl WalScan {
         }
         Ok(self.page.as_ref().map(|(_, page)| page.as_slice()))
     }
+}
+
+fn record_kind(record: &[u8]) -> (u8, u8) {
+    (record[17], record[16] & 0xF0)
 }
 
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> Result<[u8; N]> {
@@ -338,6 +352,18 @@ mod tests {
         fn classify(&self, start: Lsn, received: u64) -> LogTail {
             self.read_from(start, |scan| Ok(scan.classify_tail(Lsn(received))))
         }
+    }
+
+    #[test]
+    fn only_a_switch_leaves_padding() {
+        let mut log = Log::default();
+        let switch_start = log.append(INSERT, &[1; 8]);
+        let switch_end = log.append(SWITCH, &[]);
+        log.bytes.resize(SEGMENT_BYTES, 0);
+        log.append(SHUTDOWN_CHECKPOINT, &[1; 8]);
+        let find = |start| log.read_from(start, |scan| Ok(scan.find_preceding_padding()));
+        assert_eq!(find(Lsn(log.previous)), Some(switch_end.0 + 1..SEGMENT_BYTES as u64));
+        assert_eq!(find(switch_start), None);
     }
 
     #[test]

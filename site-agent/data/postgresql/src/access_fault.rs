@@ -29,7 +29,7 @@ impl fmt::Display for AccessFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DeletedSharedMemory => {
-                f.write_str("its shared memory was deleted, as by RemoveIPC")?
+                f.write_str("its shared memory was deleted, as by RemoveIPC")?;
             }
             Self::DeletedSocket(path) => write!(f, "its socket {path} is gone")?,
             Self::UnboundAddress(ip) => write!(f, "it does not listen on {ip}")?,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -32,10 +33,17 @@ pub(crate) struct DynamicConfig {
     standby_cluster: Value,
     synchronous_mode: Value,
     pause: Value,
+    loop_wait: Value,
     postgresql: Value,
 }
 
 impl DynamicConfig {
+    /// The pause between two of Patroni's cycles.
+    pub(crate) fn loop_wait(&self) -> Duration {
+        let seconds = self.loop_wait.as_u64().or_else(|| self.loop_wait.as_str()?.parse().ok());
+        Duration::from_secs(seconds.unwrap_or(10))
+    }
+
     /// Patroni takes these settings from nowhere else. An invalid one is left out.
     pub(crate) fn limits(&self) -> Limits {
         let limits = LIMITS.into_iter().filter_map(|(name, _, default)| {

@@ -86,6 +86,8 @@ pub struct Patroni {
     readiness: RefCell<ReadinessTracker>,
     /// When Patroni last answered without a problem.
     healthy_at: Cell<Option<Instant>>,
+    /// As Patroni has last reported it.
+    loop_wait: Cell<Duration>,
     /// The upstream has removed the log after this offset.
     unreachable_offset: Cell<Option<u64>>,
     /// What the coming planned demotion must write into the log.
@@ -219,6 +221,7 @@ impl Patroni {
         }
         match self.read_cluster(POLL_TIMEOUT).await {
             Ok((cluster, config)) => {
+                self.loop_wait.set(config.loop_wait());
                 let is_copy = |member: &str| self.find_copy(member).is_some();
                 let problem = cluster.problem(&config, self.config_file(), is_copy);
                 let blocker = cluster.promotion_blocker(config, self.config_file(), is_copy);
@@ -351,6 +354,7 @@ impl Driver for Patroni {
             fallback_problem: RefCell::default(),
             readiness: RefCell::default(),
             healthy_at: Cell::default(),
+            loop_wait: Cell::new(Duration::MAX),
             unreachable_offset: Cell::default(),
             limit_change: RefCell::default(),
         })
@@ -453,6 +457,9 @@ impl Driver for Patroni {
         warnings.extend(archive.warning()?.map(|text| (WarningKind::Archive, text)));
         if let Err(error) = self.reconcile_fallback().await {
             warnings.entry(WarningKind::Other).or_insert_with(|| format!("{error:#}"));
+        }
+        if let Some(text) = self.find_hung_cycle(&session).await? {
+            warnings.entry(WarningKind::Promotion).or_insert(text);
         }
         if server.needs_temporary_rule()
             && let Some(text) = server.find_login_error().await

@@ -2,9 +2,11 @@
 //!
 //! A blocker is only a warning. It refuses a planned move, but a failover is still tried.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use tierce_driver_api::Result;
 use tierce_postgresql::conf_errors;
+use tierce_postgresql::session::Session;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
 use ureq::http::{Method, StatusCode};
 
@@ -15,6 +17,9 @@ use crate::{POLL_TIMEOUT, Patroni};
 
 /// Runs in single-user mode also end before the server is up.
 const MAX_ENDED_STARTS: u8 = 2;
+
+/// A cycle of Patroni that is this late counts as hung.
+const MAX_CYCLE_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints keeps PostgreSQL \
     from opening; reseed this copy when another one is the primary";
@@ -69,6 +74,17 @@ impl Patroni {
             conf_errors::repair(&self.server(), &session).await;
             let _ = session.execute(END_SERIALIZABLE_SESSIONS).await;
         }
+    }
+
+    /// Each of Patroni's cycles queries the server. Its API reports a hung cycle only after `ttl`.
+    pub(crate) async fn find_hung_cycle(&self, session: &Session) -> Result<Option<String>> {
+        let seconds = self.loop_wait.get().saturating_add(MAX_CYCLE_DELAY).as_secs();
+        let is_overdue = format!(
+            "extract(epoch from now() - max(query_start)) > {seconds} from pg_stat_activity
+            where application_name in ('Patroni heartbeat', 'Patroni')"
+        );
+        let text = "Patroni has stopped checking its server; see: journalctl -u patroni";
+        Ok(session.query_bool(&is_overdue).await?.then(|| text.to_owned()))
     }
 
     /// Patroni neither promotes nor redirects a server that admits no session, and the

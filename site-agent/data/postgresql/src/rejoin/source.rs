@@ -1,21 +1,32 @@
 //! One session with the source of a rewind, through `psql` and the binary format of `COPY`.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use tierce_driver_api::tools::first_error;
 use tierce_driver_api::{Context as _, Error, Result, anyhow, ensure};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::time::timeout;
 
 use crate::remote::{Login, RemoteServer};
 use crate::server::LocalServer;
 
 const COPY_HEADER: &[u8; 19] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
+const READ_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_COLUMNS: i16 = 4;
 pub(super) const MAX_VALUE_BYTES: u64 = 16 << 20;
 
 /// `None` is NULL.
 pub(super) type Row = Vec<Option<Vec<u8>>>;
+
+/// TCP's timeouts miss a backend that hangs, because its kernel still answers.
+async fn with_read_timeout<T, E: Into<Error>>(
+    read: impl Future<Output = Result<T, E>>,
+) -> Result<T> {
+    let result = timeout(READ_TIMEOUT, read).await.ok();
+    result.context("the primary has stopped sending files")?.map_err(Into::into)
+}
 
 /// It never reconnects, so all answers come from one run of the source's server.
 pub(super) struct SourceSession {
@@ -46,14 +57,14 @@ impl SourceSession {
     pub(super) async fn start_query(&mut self, sql: &str) -> Result<()> {
         self.send(&format!("copy ({sql}) to stdout (format binary)")).await?;
         let mut header = [0; COPY_HEADER.len()];
-        let result = self.output.read_exact(&mut header).await;
-        self.explain(result.map_err(Error::from)).await?;
+        let result = with_read_timeout(self.output.read_exact(&mut header)).await;
+        self.explain(result).await?;
         ensure!(header == *COPY_HEADER, "the primary has sent an invalid header");
         Ok(())
     }
 
     pub(super) async fn next_row(&mut self) -> Result<Option<Row>> {
-        let result = read_row(&mut self.output).await;
+        let result = with_read_timeout(read_row(&mut self.output)).await;
         self.explain(result).await
     }
 

@@ -100,6 +100,7 @@ struct ServerProcess {
     requires_semi_sync: bool,
     engine_scan: BackgroundScan,
     privilege_scan: BackgroundScan,
+    revocation_error: Option<String>,
 }
 
 pub struct Mariadb {
@@ -253,6 +254,9 @@ impl Mariadb {
             let warning = connection.warning(status.is_read_only);
             observation.warnings.entry(WarningKind::Other).or_insert(warning);
         }
+        if let Some(text) = self.process.borrow().revocation_error.clone() {
+            observation.warnings.entry(WarningKind::Other).or_insert(text);
+        }
         if observation.problem.is_none() {
             observation.problem = self.find_problem(session).await?;
         }
@@ -389,8 +393,8 @@ impl Driver for Mariadb {
                 let scan = run_scan(self.settings.clone(), engine_scan::read_warning);
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
-            // Status names an account that keeps the privilege, as during a backup's lock.
-            let _ = Box::pin(read_only_admins::revoke(session, &self.settings.user)).await;
+            let revocation = Box::pin(read_only_admins::revoke(session, &self.settings.user)).await;
+            self.process.borrow_mut().revocation_error = revocation.err().map(|e| format!("{e:#}"));
             // A failure here must not prevent the repairs below.
             let outcome = primary::end_blocking_seeds(session)
                 .await

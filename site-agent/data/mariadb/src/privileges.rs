@@ -22,6 +22,7 @@ const SPLIT_FROM_SUPER: [&str; 4] =
     ["REPLICATION SLAVE ADMIN", "CONNECTION ADMIN", "BINLOG ADMIN", "BINLOG REPLAY"];
 /// The driver needs these for `tierce.copy`.
 const TABLE_PRIVILEGES: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "DELETE"];
+const GRANT_OPTION: &str = "GRANT OPTION";
 
 /// Takes the rows of `SHOW GRANTS`, which include the active role, its roles, and `PUBLIC`.
 fn find_missing(grants: &[String], version: &str) -> Vec<&'static str> {
@@ -40,6 +41,10 @@ fn find_missing(grants: &[String], version: &str) -> Vec<&'static str> {
     missing.retain(|name| !has(name, &["*.*"]));
     let scopes = ["*.*", "`tierce`.*", "`tierce`.`copy`"];
     missing.extend(TABLE_PRIVILEGES.into_iter().filter(|name| !has(name, &scopes)));
+    // The revocation of `READ_ONLY ADMIN` needs it, and `ALL` does not include it.
+    if !grants.iter().any(|grant| grant.contains(" ON *.* ") && grant.contains(GRANT_OPTION)) {
+        missing.push(GRANT_OPTION);
+    }
     missing
 }
 
@@ -47,10 +52,11 @@ fn find_missing(grants: &[String], version: &str) -> Vec<&'static str> {
 fn format_warning(missing: &[&str], account: &str) -> String {
     let (user, host) = account.rsplit_once('@').unwrap_or((account, "localhost"));
     let list = missing.join(", ");
-    let list = if list.len() > MAX_LIST_LENGTH { "ALL" } else { list.as_str() };
+    let (list, option) =
+        if list.len() > MAX_LIST_LENGTH { ("ALL", " WITH GRANT OPTION") } else { (&*list, "") };
     format!(
         "Tierce lacks privileges; run: SET sql_log_bin=0, tx_read_only=0; \
-        GRANT {list} ON *.* TO {}@{}",
+        GRANT {list} ON *.* TO {}@{}{option}",
         quote(user),
         quote(host)
     )
@@ -72,20 +78,21 @@ mod tests {
     fn missing_privileges_depend_on_roles_scope_and_version() {
         let grants = [
             "GRANT `a` TO `mysql`@`localhost`",
-            "GRANT ALL PRIVILEGES ON `tierce`.* TO `mysql`@`localhost`",
+            "GRANT ALL PRIVILEGES ON `tierce`.* TO `mysql`@`localhost` WITH GRANT OPTION",
             "GRANT RELOAD, PROCESS, BINLOG MONITOR, SLAVE MONITOR ON *.* TO PUBLIC",
             "GRANT READ_ONLY ADMIN, REPLICATION MASTER ADMIN ON *.* TO `mysql`@`localhost`",
             "GRANT CONNECTION ADMIN, BINLOG ADMIN, BINLOG REPLAY ON *.* TO `a`",
-            "GRANT SUPER ON *.* TO `b`",
+            "GRANT SUPER ON *.* TO `b` WITH GRANT OPTION",
             "GRANT ALL PRIVILEGES ON *.* TO `c`",
         ]
         .map(str::to_owned);
         for (rows, version, expected) in [
-            (0..5, "10.11.9", "SUPER, REPLICATION SLAVE ADMIN"),
+            (0..5, "10.11.9", "SUPER, REPLICATION SLAVE ADMIN, GRANT OPTION"),
             (0..6, "10.11.9", ""),
             (0..6, "11.8.2", "REPLICATION SLAVE ADMIN"),
             (2..6, "10.11.9", "SELECT, INSERT, UPDATE, DELETE"),
-            (6..7, "11.8.2", ""),
+            (5..7, "11.8.2", ""),
+            (6..7, "11.8.2", "GRANT OPTION"),
         ] {
             assert_eq!(find_missing(&grants[rows], version).join(", "), expected);
         }

@@ -2,40 +2,110 @@
 //!
 //! `GRANT ALL ON *.*` includes that privilege, and `tx_read_only` is only a session's default. Each
 //! copy revokes it outside the log, so no commit waits, and a former primary returns without it.
+//!
+//! A procedure lends its definer's privilege to each caller. A view or a function does not, because
+//! the server checks `read_only` when it locks the tables of the caller's statement.
 
 use std::time::Duration;
 
-use tierce_driver_api::Result;
+use tierce_driver_api::{Context as _, Result, bail};
 
 use crate::session::{Session, quote};
 
 /// A `GRANT` that waits for a lost standby locks the accounts.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+/// A login activates its default role, but a procedure does not activate that of its definer.
+const ROOT_ROLE: &str = "tierce_root";
+/// Bit 33 is `READ_ONLY ADMIN`. Bit 15 is `SUPER`, which implies it in a row from before 10.11.
+const HAS_PRIVILEGE: &str = "json_value(priv, '$.access')
+    & (1 << 33 | if(json_value(priv, '$.version_id') >= 101100, 0, 1 << 15))";
 
-/// Revokes the privilege from all but the local `root` and `driver_user`, and from no role that the
-/// driver may need.
+/// Returns a condition of SQL for an account or a session.
+fn is_local_admin(driver_user: &str) -> String {
+    format!("(host = 'localhost' and user in ('root', {}))", quote(driver_user))
+}
+
+/// Returns the SQL after `from` that selects the clients who can write on a standby.
+pub(crate) fn privileged_clients(driver_user: &str) -> String {
+    format!(
+        "mysql.global_priv where {HAS_PRIVILEGE} and (user, host) <> ('{ROOT_ROLE}', '')
+        and not {}",
+        is_local_admin(driver_user)
+    )
+}
+
+async fn run_unlogged(session: &mut Session, statement: &str) -> Result<()> {
+    let bounded = format!(
+        "set statement sql_log_bin = 0, lock_wait_timeout = 0, max_statement_time = {}
+        for {statement}",
+        QUERY_TIMEOUT.as_secs_f64()
+    );
+    session.run(&[&bounded]).await.map(drop)
+}
+
+/// The error says why a client can still write on a standby.
 pub(crate) async fn revoke(session: &mut Session, driver_user: &str) -> Result<()> {
+    let outcome = revoke_from_clients(session, driver_user).await;
+    outcome.and(revoke_from_definers(session, driver_user).await)
+}
+
+/// Spares the local `root` and `driver_user`, and each role that the driver may need.
+async fn revoke_from_clients(session: &mut Session, driver_user: &str) -> Result<()> {
     let query = format!(
         "select user, host, @@read_only is_read_only from {}
         and not (host = '' and (user = 'PUBLIC'
             or user in (select role_name from information_schema.applicable_roles)))",
-        Session::read_only_admins(driver_user)
+        privileged_clients(driver_user)
     );
     let accounts = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
+    let mut outcome = Ok(());
     for (user, host) in accounts.all("user").iter().zip(accounts.all("host")) {
         let (user, is_role) = (quote(user), host.is_empty());
         let grantee = if is_role { user.clone() } else { format!("{user}@{}", quote(host)) };
-        let statement = format!(
-            "set statement sql_log_bin = 0, lock_wait_timeout = 0 for
-            revoke read_only admin on *.* from {grantee}"
-        );
-        // This fails for an account that the server ignores, which must not protect the others.
-        let is_revoked = session.run(&[&statement]).await.is_ok();
+        let statement = format!("revoke read_only admin on *.* from {grantee}");
+        let revocation = run_unlogged(session, &statement).await;
         // A session keeps the privileges of its login. At a primary, the demotion ends it.
-        if is_revoked && !is_role && accounts.flag("is_read_only")? {
-            let is_exempt = Session::is_local_admin(driver_user);
+        if revocation.is_ok() && !is_role && accounts.flag("is_read_only")? {
+            let is_exempt = is_local_admin(driver_user);
             session.kill_sessions(&format!("user = {user} and not {is_exempt}")).await?;
         }
+        // It fails for an account that the server ignores, which must not protect the others.
+        outcome = outcome
+            .and(revocation.context(format!("cannot revoke READ_ONLY ADMIN from {grantee}")));
+    }
+    outcome
+}
+
+/// Moves root's privilege into a default role, once root has defined a procedure. Restores that
+/// role if `DROP ROLE` or the load of an old dump has removed it.
+async fn revoke_from_definers(session: &mut Session, driver_user: &str) -> Result<()> {
+    let query = format!(
+        "select left(concat(db, '.', name), 40) routine, user, user <> {}
+            and ifnull(json_value(priv, '$.default_role'), '') in ('', '{ROOT_ROLE}') can_use_role
+        from mysql.global_priv join mysql.proc on definer = concat(user, '@', host)
+        where {} and security_type = 'DEFINER' and type <> 'FUNCTION' and ({HAS_PRIVILEGE}
+            or json_value(priv, '$.default_role') = '{ROOT_ROLE}'
+            and user not in (select user from mysql.roles_mapping where role = '{ROOT_ROLE}'))
+        order by can_use_role desc, routine limit 1",
+        quote(driver_user),
+        is_local_admin(driver_user)
+    );
+    let found = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
+    let [routine] = found.all("routine") else { return Ok(()) };
+    let risk = format!("{routine} can write on a standby as {}", found.text("user"));
+    if !found.flag("can_use_role")? {
+        bail!("{risk}; give it another definer, or SQL SECURITY INVOKER");
+    }
+    // The revocation comes last, so that root keeps the privilege if a step fails.
+    for statement in [
+        &format!("create or replace role {ROOT_ROLE}"),
+        &format!("grant read_only admin on *.* to {ROOT_ROLE}"),
+        &format!("grant {ROOT_ROLE} to root@localhost"),
+        &format!("set default role {ROOT_ROLE} for root@localhost"),
+        "revoke read_only admin on *.* from root@localhost",
+    ] {
+        let outcome = run_unlogged(session, statement).await;
+        outcome.with_context(|| format!("{risk}: `{statement}` fails"))?;
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use tierce_driver_api::{Error, Result};
 use tokio::time::Instant;
 
 use crate::foreign::Connections;
+use crate::read_only_admins::privileged_clients;
 use crate::status::{Columns, CopyRowCache, ServerStatus, drops_copy_table};
 
 /// Overrides the server's defaults, which are meant for applications. The replication account
@@ -317,25 +318,9 @@ impl Session {
         Ok(status)
     }
 
-    /// Returns the SQL after `from` that selects the clients who can write on a standby. Bit 33
-    /// is `READ_ONLY ADMIN`. Bit 15 is `SUPER`, which implies it in a row from before 10.11.
-    pub(crate) fn read_only_admins(driver_user: &str) -> String {
-        format!(
-            "mysql.global_priv where json_value(priv, '$.access')
-                & (1 << 33 | if(json_value(priv, '$.version_id') >= 101100, 0, 1 << 15))
-            and not {}",
-            Self::is_local_admin(driver_user)
-        )
-    }
-
-    /// Returns a condition of SQL for an account or a session.
-    pub(crate) fn is_local_admin(driver_user: &str) -> String {
-        format!("(host = 'localhost' and user in ('root', {}))", quote(driver_user))
-    }
-
     /// Returns the first setting or account that endangers the copy.
     pub(crate) async fn find_problem(&mut self, copy: &str, user: &str) -> Result<Option<String>> {
-        let (copy, admins) = (quote(copy), Self::read_only_admins(user));
+        let (copy, admins) = (quote(copy), privileged_clients(user));
         let query = format!(
             "select coalesce(case
             when not (@@log_bin and @@log_slave_updates and @@gtid_strict_mode)

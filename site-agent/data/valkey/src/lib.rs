@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod renamed_commands;
 mod replication;
 mod session;
 mod settings;
@@ -19,6 +20,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
 use redis::Cmd;
 use tierce_driver_api::tools::{blocking, is_same_file, run, wait_until, write_file};
@@ -30,10 +32,9 @@ use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::renamed_commands::ConfigFiles;
 use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
-use crate::settings::{
-    FOLLOW_NOBODY, Settings, find_renamed_command, restore_boot_rule, starts_as_standby,
-};
+use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
 pub use crate::setup::set_up;
 use crate::status::{PrimaryRecord, ServerStatus, TimelineMarker, WriteRefusal, library_source};
 
@@ -76,6 +77,8 @@ pub struct Valkey {
     /// In bytes, as last seen at the primary, which may be this server.
     primary_max_memory: Cell<Option<u64>>,
     write_refusal: Cell<Option<WriteRefusal>>,
+    /// The primary's count of full synchronizations at the first `follow` since the stream ended.
+    initial_sync_count: Cell<Option<u64>>,
 }
 
 impl Valkey {
@@ -157,17 +160,28 @@ impl Valkey {
         blocking(move || fs::read_to_string(&path).context(path.display().to_string())).await
     }
 
-    async fn check_files(&self) -> Result<()> {
+    /// Such a server accepts no writes, and the driver has never changed it. So it counts as
+    /// stopped, and `start` replaces it.
+    async fn has_started_without_config(&self) -> bool {
+        let query = async {
+            let (address, password) = (self.settings.local_address(), self.password().await?);
+            let session = Session::connect(&address, Some(&password)).await?;
+            session.is_detached_without_config(&self.settings.config_file).await
+        };
+        query.await.unwrap_or(false)
+    }
+
+    /// Returns a warning, if there is one.
+    async fn check_files(&self) -> Result<Option<String>> {
         self.password().await?;
         let (config, file) = (self.read_config().await?, self.settings.config_file.display());
         ensure!(
             starts_as_standby(&config),
             "a restart can make it a primary; add this line to {file}: {FOLLOW_NOBODY}"
         );
-        if let Some(name) = find_renamed_command(&config) {
-            bail!("after a restart it cannot serve; remove rename-command {name} from {file}");
-        }
-        Ok(())
+        let files = ConfigFiles::read(&self.settings).await?;
+        files.ensure_no_renamed_command()?;
+        Ok(files.disabled_line_warning())
     }
 
     async fn observe_running(&self, status: &ServerStatus) -> Result<StoreObservation> {
@@ -189,6 +203,9 @@ impl Valkey {
             observation.warnings.insert(WarningKind::Other, text);
         }
 
+        if status.is_streaming || status.upstream.is_none() {
+            self.initial_sync_count.set(None);
+        }
         let refusal = WriteRefusal::track(self.write_refusal.get(), status);
         self.write_refusal.set(refusal);
         // A demoted primary must be able to resume, because it may have the only complete copy.
@@ -238,6 +255,7 @@ impl Driver for Valkey {
             forbidden_command: Cell::new(None),
             primary_max_memory: Cell::new(None),
             write_refusal: Cell::new(None),
+            initial_sync_count: Cell::new(None),
         })
     }
 
@@ -246,8 +264,12 @@ impl Driver for Valkey {
         match self.query_local().await {
             Ok((_, status)) => {
                 observation = self.observe_running(&status).await?;
-                if let Err(error) = self.check_files().await {
-                    observation.problem = Some(format!("{error:#}"));
+                match self.check_files().await {
+                    Ok(Some(warning)) => {
+                        observation.warnings.entry(WarningKind::Other).or_insert(warning);
+                    }
+                    Ok(None) => {}
+                    Err(error) => observation.problem = Some(format!("{error:#}")),
                 }
             }
             Err(error) if is_busy(&error) => observation.health = StoreHealth::Busy,
@@ -258,6 +280,9 @@ impl Driver for Valkey {
                     "{} does not exist; for a new standby, create it empty",
                     directory.display()
                 );
+                observation.role = CopyRole::Stopped;
+            }
+            Err(_) if self.has_started_without_config().await => {
                 observation.role = CopyRole::Stopped;
             }
             Err(error) => return Err(error),
@@ -313,8 +338,22 @@ impl Driver for Valkey {
     }
 
     async fn start(&self) -> Result<()> {
-        if self.is_running().await? {
+        let is_running = self.is_running().await?;
+        if is_running && !self.has_started_without_config().await {
             return Ok(());
+        }
+        let mut files = ConfigFiles::read(&self.settings).await?;
+        // A failure must not prevent a first start, or a seed would take the data for damaged.
+        let repair = files.disable_renames().await;
+        if is_running {
+            repair?;
+            // A line that the driver cannot find must not cause one restart after another.
+            ensure!(
+                files.disabled_line_warning().is_some(),
+                "it runs without CONFIG; remove its rename-command, and restart the server"
+            );
+            self.helper.signal_server(&self.settings.directory, Signal::SIGTERM).await?;
+            wait_until(Duration::MAX, async || Ok(!self.is_running().await?)).await?;
         }
         let mut server = Command::new(self.settings.program("server"));
         // Without cgroups, the guard spares a demoted server only if it has this variable.

@@ -21,6 +21,9 @@ const MAX_TRANSFER_STALL: Duration = Duration::from_secs(15);
 const MAX_MEMORY_FILE: &str = "tierce/primary-maxmemory";
 const CRASH_HINT: &str = "it may have crashed at a command of its primary; see CRITICAL in its \
     log, and give both servers the same databases, modules and rename-command";
+/// Redis 7.0 does not count the clients that exceed the limit, so only its log can confirm this.
+const SYNC_HINT: &str = "see both servers' logs; if the primary's names output buffer limits, \
+    raise its client-output-buffer-limit for replicas";
 
 pub(crate) fn split_address(address: &str) -> Result<(&str, &str)> {
     let parts = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
@@ -160,11 +163,20 @@ impl Valkey {
             let login = command("CONFIG SET masterauth none masteruser", &[&user]);
             session.send(&[command(FOLLOW_NOBODY, &[]), login]).await?;
             status = session.status().await?;
+            self.initial_sync_count.set(None);
         }
         let (system_id, position) = self.known_location(&status).await?;
         let primary = self.connect_to_primary(upstream).await?;
         primary.ensure_descends_from(&system_id, position)?;
         self.replicate_from(&session, &primary).await?;
+        let initial_count = self.initial_sync_count.get().unwrap_or(primary.full_sync_count);
+        self.initial_sync_count.set(Some(initial_count));
+        // Each standby may need one. The server goes on trying after this error.
+        ensure!(
+            primary.full_sync_count.saturating_sub(initial_count)
+                <= self.spec.other_copies().count() as u64,
+            "its full synchronisation keeps failing; {SYNC_HINT}"
+        );
         let receives = async || {
             let now = session.status().await.context(CRASH_HINT)?;
             Ok(now.is_streaming || now.is_receiving_snapshot || now.role == CopyRole::Starting)
@@ -246,7 +258,7 @@ impl Valkey {
                 });
             if has_failed && local.role != CopyRole::Starting {
                 self.detach().await?;
-                bail!("the transfer from {} fails; see the server's log", primary.peer.name);
+                bail!("the transfer from {} fails; {SYNC_HINT}", primary.peer.name);
             }
         }
     }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisConnectionInfo, RedisError, Value};
+use tierce_driver_api::tools::is_same_file;
 use tierce_driver_api::{Context as _, Error, Result, bail};
 use tokio::net::TcpStream;
 
@@ -109,6 +111,19 @@ impl Session {
         let info: String =
             command("INFO persistence", &[]).query_async(&mut self.0.clone()).await?;
         Ok(info.contains("aof_rewrite_in_progress:1") || info.contains("aof_rewrite_scheduled:1"))
+    }
+
+    /// Returns true if the server has no `CONFIG`, and still follows nobody, as at its start.
+    pub(crate) async fn is_detached_without_config(&self, config_file: &Path) -> Result<bool> {
+        let info: String = command("INFO", &[]).query_async(&mut self.0.clone()).await?;
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+        let is_unknown = |error: Error| {
+            let detail = error.downcast_ref().and_then(RedisError::detail);
+            detail.is_some_and(|text| text.starts_with("unknown command"))
+        };
+        Ok(field("master_port:") == Some("0")
+            && field("config_file:").is_some_and(|path| is_same_file(Path::new(path), config_file))
+            && self.parameter("port").await.is_err_and(is_unknown))
     }
 
     pub(crate) async fn parameter(&self, name: &str) -> Result<String> {

@@ -7,11 +7,12 @@ mod replication;
 mod session;
 mod settings;
 mod setup;
+mod snapshot_recovery;
 mod status;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -76,6 +77,8 @@ pub struct Valkey {
     forbidden_command: Cell<Option<&'static str>>,
     /// In bytes, as last seen at the primary, which may be this server.
     primary_max_memory: Cell<Option<u64>>,
+    /// The restarted server whose snapshot has been compared with the other copies.
+    checked_run_id: RefCell<String>,
     write_refusal: Cell<Option<WriteRefusal>>,
     /// The primary's count of full synchronizations at the first `follow` since the stream ended.
     initial_sync_count: Cell<Option<u64>>,
@@ -145,12 +148,17 @@ impl Valkey {
     }
 
     /// Appends, because a write that a slow disk delays must not replace a newer record.
+    async fn append_final_offset(&self, offset: u64) -> Result<()> {
+        let path = self.record_path();
+        let open = move || fs::File::options().append(true).open(path);
+        blocking(move || Ok(writeln!(open()?, "{offset}")?)).await
+    }
+
     async fn record_final_offset(&self, session: &Session) -> Result<()> {
-        let (status, path) = (session.status().await?, self.record_path());
+        let status = session.status().await?;
         self.primary_max_memory.set(Some(status.max_memory));
         if self.read_record().await?.is_some_and(|record| record.describes(&status)) {
-            let open = move || fs::File::options().append(true).open(path);
-            blocking(move || Ok(writeln!(open()?, "{}", status.offset)?)).await?;
+            self.append_final_offset(status.offset).await?;
         }
         Ok(())
     }
@@ -190,6 +198,8 @@ impl Valkey {
         let check = move || Ok(folders.map(|folder| access(&folder, AccessFlags::W_OK).err()));
         let errors = blocking(check).await?;
         let is_denied = errors.contains(&Some(Errno::EACCES));
+        // After a failure, the position stays unknown, and the next observation tries again.
+        let _ = Box::pin(self.recover_snapshot_position(status)).await;
         let record = self.read_record().await?;
         let mut observation = status.to_observation(record.as_ref());
         let stale_password = "the server refuses a new login; update the password-file";
@@ -254,6 +264,7 @@ impl Driver for Valkey {
             is_password_stale: Cell::new(false),
             forbidden_command: Cell::new(None),
             primary_max_memory: Cell::new(None),
+            checked_run_id: RefCell::default(),
             write_refusal: Cell::new(None),
             initial_sync_count: Cell::new(None),
         })

@@ -69,7 +69,7 @@ pub(crate) struct PrimaryRecord {
     run_id: String,
     system_id: Option<String>,
     timeline: u32,
-    /// The demotion appends this.
+    /// The demotion appends this, or the check of the snapshot after a restart without one.
     final_offset: Option<u64>,
 }
 
@@ -85,9 +85,20 @@ impl PrimaryRecord {
         }
     }
 
-    /// A primary that has ended without a demotion is on timeline 0, whatever data it loads.
+    /// A primary that has ended without a demotion may have lost its last writes.
     pub(crate) fn has_lost_history(&self, status: &ServerStatus) -> bool {
         !self.describes(status) && self.final_offset.is_none()
+    }
+
+    /// Returns the position of such a primary, if it has loaded a snapshot of its own timeline.
+    pub(crate) fn snapshot_position(&self, status: &ServerStatus) -> Option<Position> {
+        let (system_id, position) = status.locate(None);
+        let is_comparable = self.has_lost_history(status)
+            && status.role == CopyRole::Standby
+            && !status.has_aof
+            && status.marker.is_some()
+            && (self.system_id.as_ref(), self.timeline) == (Some(&system_id), position.timeline);
+        is_comparable.then_some(position)
     }
 
     pub(crate) fn describes(&self, status: &ServerStatus) -> bool {

@@ -89,7 +89,14 @@ impl Helper {
         let show = |property| systemctl(&["show", "--value", "-p", property, "--", &unit.name]);
         if show("LoadState")? != "loaded" {
             return Ok(false);
-        } else if self.is_server_running()? {
+        }
+        let has_job_ended = || Ok(show("Job")?.is_empty());
+        // The unit's script may be about to run the server, and MariaDB can hang if a stop
+        // interrupts its start.
+        if show("ActiveState")? == "activating" && show("MainPID")? != "0" {
+            let _ = self.wait_for_process(has_job_ended); // a script that hangs is restarted
+        }
+        if self.is_server_running()? {
             return Ok(true);
         }
         placement.prepare_cgroup()?;
@@ -101,7 +108,7 @@ impl Helper {
         install_drop_in(unit, &drop_in)?;
         // A start would do nothing if systemd has not noticed the end of the last server yet.
         systemctl(&["restart", "--no-block", "--", &unit.name])?;
-        let result = self.wait_for_process(|| Ok(show("Job")?.is_empty()));
+        let result = self.wait_for_process(has_job_ended);
         if result.is_err() {
             systemctl(&["stop", "--no-block", "--", &unit.name])?;
         }

@@ -66,16 +66,17 @@ impl ReplicationState {
             None => copy.report.log_origin == LogOrigin::Restored,
             Some(end) if author == *name => {
                 let was_restored = self.contradicts_history(&end);
-                if !was_restored {
+                let newest = self.primary_log_end.as_ref().map(|known| known.position.timeline);
+                if !was_restored && newest <= Some(position.timeline) {
                     self.primary_log_end = Some(end);
                 }
                 was_restored
             }
             // A file copy of the stopped primary looks like its original, as does a renamed one.
-            Some(end) => {
-                self.copies.contains_key(&author)
-                    && !self.primary_log_end.as_ref().is_some_and(|known| known.matches(&end))
-            }
+            Some(end) => match &self.primary_log_end {
+                Some(known) if known.position.timeline == position.timeline => !known.matches(&end),
+                _ => self.copies.contains_key(&author),
+            },
         };
         if has_diverged {
             self.taint(name, previous == Some(position));

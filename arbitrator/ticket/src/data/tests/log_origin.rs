@@ -114,3 +114,13 @@ fn first_promotion_of_a_restored_copy_needs_an_equal_one_or_consent() {
         assert_eq!(fixture.evaluate_takeover("b").is_ok(), is_permitted);
     }
 }
+
+#[test]
+fn late_report_of_an_older_timeline_does_not_discredit_a_file_copy() {
+    let mut fixture = running_cluster(50);
+    fixture.promote("b", 2, 300).unwrap();
+    for (copy, timeline, offset) in [("b", 3, 400), ("a", 2, 300), ("c", 3, 400)] {
+        fixture.report_position(copy, timeline, offset, locally_written(0..0));
+    }
+    assert_eq!(fixture.0.reported_offset(&parse_name("c")), Some(400));
+}

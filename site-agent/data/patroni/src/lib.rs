@@ -202,7 +202,7 @@ impl Patroni {
     async fn read_cluster(&self, timeout: Duration) -> Result<(Cluster, DynamicConfig)> {
         let client = self.rest_client(timeout)?;
         let answers = tokio::try_join!(client.get::<Cluster>("/cluster"), client.get("/config"));
-        answers.with_context(|| client.silence_message())
+        answers.map_err(|error| client.explain_failure(error))
     }
 
     /// Returns the cluster, and what makes a promotion in it unsafe.
@@ -292,6 +292,15 @@ impl Patroni {
         let Some(lock) = lock else { return Ok(false) };
         Ok(server.control_data().await?.state == ClusterState::ShutDownInRecovery
             && server.helper.server_pids(&server.directory).await?.contains(&lock.pid))
+    }
+
+    /// Such a standby has no promotion pending, because only a detached one gets a permit. The
+    /// marker comes first, so that a primary loses no time to the query.
+    async fn is_still_attached(&self) -> bool {
+        self.following_marker().exists()
+            && !self.permit_file().exists()
+            && self.server().has_only_standby_signal()
+            && self.server_confirms(&format!("pg_is_in_recovery() and not {HAS_NO_UPSTREAM}")).await
     }
 
     async fn cancel_promotion(&self) -> Result<()> {
@@ -539,14 +548,15 @@ impl Driver for Patroni {
     /// Every promotion begins here, so an unsafe set-up fails before the ledger has a fork.
     async fn detach(&self) -> Result<DetachOutcome> {
         self.cancel_promotion().await?;
-        change_file(FileChange::Remove(self.following_marker())).await?;
         self.unblock_patroni().await;
         let mut may_restart = true;
         loop {
             let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
             let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
             loop {
-                if self.set_mode_unless_led(&mode).await?.is_some() {
+                let other_leader = self.set_mode_unless_led(&mode).await?;
+                change_file(FileChange::Remove(self.following_marker())).await?;
+                if other_leader.is_some() {
                     return Ok(DetachOutcome::NotElected);
                 }
                 if wait_until(POLL_TIMEOUT, async || Ok(self.server_confirms(&is_applied).await))
@@ -637,15 +647,13 @@ impl Driver for Patroni {
 
     /// The stop also voids the permit of a cancelled promotion.
     async fn demote(&self, urgency: Urgency, deadline: Instant) -> Result<()> {
-        // Each promotion begins by removing the marker, so a primary loses no time to the query.
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        // A Patroni that has failed to detach the server may be unable to start it again, too.
         if urgency == Urgency::Emergency
-            && self.following_marker().exists()
-            && !self.permit_file().exists()
-            && self.server().is_streaming_standby(deadline).await
+            && timeout(remaining() / 4, self.is_still_attached()).await == Ok(true)
         {
             return Ok(());
         }
-        let remaining = || deadline.saturating_duration_since(Instant::now());
         if let Some(change) = self.limit_change.take()
             && urgency == Urgency::Planned
             && self.server().is_running().await?

@@ -1,14 +1,14 @@
 //! A client of Patroni's REST interface. Patroni closes the connection after each answer.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, fs};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tierce_driver_api::tools::blocking;
-use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_driver_api::{Context as _, Error, Result, ensure};
 use tokio::time::{Instant, sleep};
 use ureq::Agent;
 use ureq::http::{Method, Request, StatusCode};
@@ -21,6 +21,19 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Outlasts an election in etcd, and a conflict with another change.
 const RETRY_PERIOD: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Patroni restores its dynamic configuration after a wipe of etcd, unless it is paused.
+#[derive(Debug)]
+struct MissingConfiguration;
+
+impl fmt::Display for MissingConfiguration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "Patroni has no configuration in etcd; if that lasts, stop Patroni, set pause to false \
+             in patroni.dynamic.json, and start it",
+        )
+    }
+}
 
 pub(crate) struct RestClient {
     agent: Agent,
@@ -49,6 +62,7 @@ impl RestClient {
         body: Option<&Value>,
     ) -> Result<String> {
         let (status, text) = self.exchange(method, path, body).await?;
+        ensure!((status, path) != (StatusCode::BAD_GATEWAY, "/config"), MissingConfiguration);
         ensure!(status.is_success(), "HTTP {status}");
         Ok(String::from_utf8(text)?)
     }
@@ -94,8 +108,11 @@ impl RestClient {
         self.retry(async || self.send(Method::PATCH, "/config", Some(patch)).await).await.map(drop)
     }
 
-    pub(crate) fn silence_message(&self) -> String {
-        format!("Patroni at {} or its etcd does not answer", self.url)
+    pub(crate) fn explain_failure(&self, error: Error) -> Error {
+        if error.is::<MissingConfiguration>() {
+            return error;
+        }
+        error.context(format!("Patroni at {} or its etcd does not answer", self.url))
     }
 
     async fn retry<T>(&self, request: impl AsyncFn() -> Result<T>) -> Result<T> {
@@ -103,7 +120,7 @@ impl RestClient {
         loop {
             match request().await {
                 Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
-                result => return result.with_context(|| self.silence_message()),
+                result => return result.map_err(|error| self.explain_failure(error)),
             }
         }
     }

@@ -41,7 +41,7 @@ pub struct Archive {
     is_primary_only: bool,
     archive_command: Option<String>,
     restore_command: Option<String>,
-    /// Another server has written these. A diverged copy can have other log under their names (D10).
+    /// Another server has written these. A diverged copy has other log under their names (D10).
     foreign_timelines: Vec<u32>,
 }
 

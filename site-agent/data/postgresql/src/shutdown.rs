@@ -93,7 +93,7 @@ impl LocalServer {
     /// needs no demotion. Uses at most a quarter of the time until `deadline`.
     ///
     /// The files are checked first: a promotion has one of them until it has ended the stream.
-    pub async fn is_streaming_standby(&self, deadline: Instant) -> bool {
+    pub(crate) async fn is_streaming_standby(&self, deadline: Instant) -> bool {
         let condition = "pg_is_in_recovery() and current_setting('primary_conninfo') <> ''
             and exists (select from pg_stat_wal_receiver where status = 'streaming')";
         let query = async { self.connect().await?.query_bool(condition).await };
@@ -101,7 +101,7 @@ impl LocalServer {
         self.has_only_standby_signal() && matches!(timeout(time_limit, query).await, Ok(Ok(true)))
     }
 
-    pub(crate) fn has_only_standby_signal(&self) -> bool {
+    pub fn has_only_standby_signal(&self) -> bool {
         let lacks = |name| matches!(self.directory.join(name).try_exists(), Ok(false));
         self.is_marked_standby() && lacks("recovery.signal") && lacks("promote")
     }

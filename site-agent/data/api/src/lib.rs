@@ -51,7 +51,7 @@ pub trait Driver {
     /// Reads the store's state. An error means "unknown". A server that refuses the driver is busy,
     /// which is not an error (O1). The worker detects a stuck store.
     ///
-    /// It runs alongside other actions. Its only permitted change is to restore the wait for a
+    /// It runs alongside other actions. It may change the server only to restore the wait for a
     /// standby that `synchronize` has set, and it must then report the state before that repair.
     async fn observe(&self) -> Result<StoreObservation>;
 

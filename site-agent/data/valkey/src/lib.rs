@@ -2,17 +2,17 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod clean_shutdown;
 mod renamed_commands;
 mod replication;
 mod session;
 mod settings;
 mod setup;
-mod snapshot_recovery;
 mod status;
 #[cfg(test)]
 mod tests;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -77,8 +77,6 @@ pub struct Valkey {
     forbidden_command: Cell<Option<&'static str>>,
     /// In bytes, as last seen at the primary, which may be this server.
     primary_max_memory: Cell<Option<u64>>,
-    /// The restarted server whose snapshot has been compared with the other copies.
-    checked_run_id: RefCell<String>,
     write_refusal: Cell<Option<WriteRefusal>>,
     /// The primary's count of full synchronizations at the first `follow` since the stream ended.
     initial_sync_count: Cell<Option<u64>>,
@@ -198,8 +196,6 @@ impl Valkey {
         let check = move || Ok(folders.map(|folder| access(&folder, AccessFlags::W_OK).err()));
         let errors = blocking(check).await?;
         let is_denied = errors.contains(&Some(Errno::EACCES));
-        // After a failure, the position stays unknown, and the next observation tries again.
-        let _ = Box::pin(self.recover_snapshot_position(status)).await;
         let record = self.read_record().await?;
         let mut observation = status.to_observation(record.as_ref());
         let stale_password = "the server refuses a new login; update the password-file";
@@ -264,7 +260,6 @@ impl Driver for Valkey {
             is_password_stale: Cell::new(false),
             forbidden_command: Cell::new(None),
             primary_max_memory: Cell::new(None),
-            checked_run_id: RefCell::default(),
             write_refusal: Cell::new(None),
             initial_sync_count: Cell::new(None),
         })
@@ -273,11 +268,13 @@ impl Driver for Valkey {
     async fn observe(&self) -> Result<StoreObservation> {
         let mut observation = StoreObservation::default();
         match self.query_local().await {
-            Ok((_, status)) => {
+            Ok((session, status)) => {
+                // After a failure, the position stays unknown until a later observation.
+                let _ = self.record_clean_shutdown(&session, &status).await;
                 observation = self.observe_running(&status).await?;
                 match self.check_files().await {
                     Ok(Some(warning)) => {
-                        observation.warnings.entry(WarningKind::Other).or_insert(warning);
+                        observation.warnings.insert(WarningKind::Other, warning);
                     }
                     Ok(None) => {}
                     Err(error) => observation.problem = Some(format!("{error:#}")),
@@ -420,7 +417,7 @@ impl Driver for Valkey {
             Ok(tierce_sys::fs::sync_dir(&directory)?)
         })
         .await?;
-        let record = format!("{} {system_id} {timeline}\n", status.run_id);
+        let record = format!("{} {system_id} {timeline} {}\n", status.run_id, status.pid);
         write_file(&self.record_path(), record).await?;
         let primary_limit = self.primary_max_memory.get().or(self.load_primary_max_memory().await);
         let max_memory = status.max_memory_for_promotion(primary_limit);

@@ -69,19 +69,22 @@ pub(crate) struct PrimaryRecord {
     run_id: String,
     system_id: Option<String>,
     timeline: u32,
-    /// The demotion appends this, or the check of the snapshot after a restart without one.
+    pub pid: Option<u64>,
+    /// The second line, which is appended after a demotion or a clean shutdown.
     final_offset: Option<u64>,
 }
 
 impl PrimaryRecord {
     /// A damaged record matches no server, and so makes the copy's history unknown.
     pub(crate) fn parse(text: &str) -> Self {
-        let mut words = text.split_whitespace();
+        let mut lines = text.lines();
+        let mut words = lines.next().unwrap_or_default().split_whitespace();
         Self {
             run_id: words.next().unwrap_or_default().to_owned(),
             system_id: words.next().and_then(parse_id),
             timeline: words.next().and_then(|word| word.parse().ok()).unwrap_or(0),
-            final_offset: words.next().and_then(|word| word.parse().ok()),
+            pid: words.next().and_then(|word| word.parse().ok()),
+            final_offset: lines.next().and_then(|line| line.parse().ok()),
         }
     }
 
@@ -90,15 +93,14 @@ impl PrimaryRecord {
         !self.describes(status) && self.final_offset.is_none()
     }
 
-    /// Returns the position of such a primary, if it has loaded a snapshot of its own timeline.
-    pub(crate) fn snapshot_position(&self, status: &ServerStatus) -> Option<Position> {
+    /// Returns true for such a primary that has loaded a snapshot of its own timeline.
+    pub(crate) fn has_own_snapshot(&self, status: &ServerStatus) -> bool {
         let (system_id, position) = status.locate(None);
-        let is_comparable = self.has_lost_history(status)
+        self.has_lost_history(status)
             && status.role == CopyRole::Standby
             && !status.has_aof
             && status.marker.is_some()
-            && (self.system_id.as_ref(), self.timeline) == (Some(&system_id), position.timeline);
-        is_comparable.then_some(position)
+            && (self.system_id.as_ref(), self.timeline) == (Some(&system_id), position.timeline)
     }
 
     pub(crate) fn describes(&self, status: &ServerStatus) -> bool {
@@ -131,6 +133,7 @@ impl WriteRefusal {
 pub(crate) struct ServerStatus {
     pub role: CopyRole,
     pub run_id: String,
+    pub pid: u64,
     pub config_file: PathBuf,
     pub marker: Option<TimelineMarker>,
     replication_id: String,
@@ -211,6 +214,7 @@ impl ServerStatus {
         Ok(Self {
             role: role.with_context(|| invalid("role"))?,
             run_id: id("run_id")?,
+            pid: number("process_id").unwrap_or(0),
             config_file: text("config_file").into(),
             marker: TimelineMarker::parse(marker),
             replication_id: id("master_replid")?,

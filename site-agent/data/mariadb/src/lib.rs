@@ -390,7 +390,11 @@ impl Driver for Mariadb {
                 let mut process = self.process.borrow_mut();
                 // The driver may have restarted since `synchronize`.
                 process.requires_semi_sync |= status.semi_sync.delays_commits;
-                let scan = run_scan(self.settings.clone(), engine_scan::read_warning);
+                let user = self.settings.user.clone();
+                let scan = run_scan(self.settings.clone(), async move |session| {
+                    let table = engine_scan::read_warning(session).await?;
+                    Ok(table.or(read_only_admins::find_privileged_procedure(session, &user).await?))
+                });
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
             let revocation = Box::pin(read_only_admins::revoke(session, &self.settings.user)).await;

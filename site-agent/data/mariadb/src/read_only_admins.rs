@@ -8,14 +8,12 @@
 
 use std::time::Duration;
 
-use tierce_driver_api::{Context as _, Result, bail};
+use tierce_driver_api::{Context as _, Result};
 
 use crate::session::{Session, quote};
 
 /// A `GRANT` that waits for a lost standby locks the accounts.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
-/// A login activates its default role, but a procedure does not activate that of its definer.
-const ROOT_ROLE: &str = "tierce_root";
 /// Bit 33 is `READ_ONLY ADMIN`. Bit 15 is `SUPER`, which implies it in a row from before 10.11.
 const HAS_PRIVILEGE: &str = "json_value(priv, '$.access')
     & (1 << 33 | if(json_value(priv, '$.version_id') >= 101100, 0, 1 << 15))";
@@ -27,11 +25,7 @@ fn is_local_admin(driver_user: &str) -> String {
 
 /// Returns the SQL after `from` that selects the clients who can write on a standby.
 pub(crate) fn privileged_clients(driver_user: &str) -> String {
-    format!(
-        "mysql.global_priv where {HAS_PRIVILEGE} and (user, host) <> ('{ROOT_ROLE}', '')
-        and not {}",
-        is_local_admin(driver_user)
-    )
+    format!("mysql.global_priv where {HAS_PRIVILEGE} and not {}", is_local_admin(driver_user))
 }
 
 async fn run_unlogged(session: &mut Session, statement: &str) -> Result<()> {
@@ -43,14 +37,8 @@ async fn run_unlogged(session: &mut Session, statement: &str) -> Result<()> {
     session.run(&[&bounded]).await.map(drop)
 }
 
-/// The error says why a client can still write on a standby.
-pub(crate) async fn revoke(session: &mut Session, driver_user: &str) -> Result<()> {
-    let outcome = revoke_from_clients(session, driver_user).await;
-    outcome.and(revoke_from_definers(session, driver_user).await)
-}
-
 /// Spares the local `root` and `driver_user`, and each role that the driver may need.
-async fn revoke_from_clients(session: &mut Session, driver_user: &str) -> Result<()> {
+pub(crate) async fn revoke(session: &mut Session, driver_user: &str) -> Result<()> {
     let query = format!(
         "select user, host, @@read_only is_read_only from {}
         and not (host = '' and (user = 'PUBLIC'
@@ -76,36 +64,19 @@ async fn revoke_from_clients(session: &mut Session, driver_user: &str) -> Result
     outcome
 }
 
-/// Moves root's privilege into a default role, once root has defined a procedure. Restores that
-/// role if `DROP ROLE` or the load of an old dump has removed it.
-async fn revoke_from_definers(session: &mut Session, driver_user: &str) -> Result<()> {
+/// Warns of a procedure that may write with the privilege of a spared account.
+pub(crate) async fn find_privileged_procedure(
+    session: &mut Session,
+    driver_user: &str,
+) -> Result<Option<String>> {
     let query = format!(
-        "select left(concat(db, '.', name), 40) routine, user, user <> {}
-            and ifnull(json_value(priv, '$.default_role'), '') in ('', '{ROOT_ROLE}') can_use_role
+        "set statement max_statement_time = 60, lock_wait_timeout = 60 for
+        select concat(left(concat(db, '.', name), 40), ' can write on a standby as ', user,
+            '; give it another definer, or SQL SECURITY INVOKER') warning
         from mysql.global_priv join mysql.proc on definer = concat(user, '@', host)
-        where {} and security_type = 'DEFINER' and type <> 'FUNCTION' and ({HAS_PRIVILEGE}
-            or json_value(priv, '$.default_role') = '{ROOT_ROLE}'
-            and user not in (select user from mysql.roles_mapping where role = '{ROOT_ROLE}'))
-        order by can_use_role desc, routine limit 1",
-        quote(driver_user),
+        where {} and {HAS_PRIVILEGE} and security_type = 'DEFINER' and type <> 'FUNCTION'
+        and db not in ('mysql', 'sys') order by 1 limit 1",
         is_local_admin(driver_user)
     );
-    let found = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
-    let [routine] = found.all("routine") else { return Ok(()) };
-    let risk = format!("{routine} can write on a standby as {}", found.text("user"));
-    if !found.flag("can_use_role")? {
-        bail!("{risk}; give it another definer, or SQL SECURITY INVOKER");
-    }
-    // The revocation comes last, so that root keeps the privilege if a step fails.
-    for statement in [
-        &format!("create or replace role {ROOT_ROLE}"),
-        &format!("grant read_only admin on *.* to {ROOT_ROLE}"),
-        &format!("grant {ROOT_ROLE} to root@localhost"),
-        &format!("set default role {ROOT_ROLE} for root@localhost"),
-        "revoke read_only admin on *.* from root@localhost",
-    ] {
-        let outcome = run_unlogged(session, statement).await;
-        outcome.with_context(|| format!("{risk}: `{statement}` fails"))?;
-    }
-    Ok(())
+    Ok(session.run(&[&query]).await?.all("warning").first().cloned())
 }

@@ -17,6 +17,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bit 33 is `READ_ONLY ADMIN`. Bit 15 is `SUPER`, which implies it in a row from before 10.11.
 const HAS_PRIVILEGE: &str = "json_value(priv, '$.access')
     & (1 << 33 | if(json_value(priv, '$.version_id') >= 101100, 0, 1 << 15))";
+/// A condition for a row of `mysql.proc`. It goes by the words, so it is only good for a warning.
+const MAY_WRITE: &str = "convert(body using latin1)
+    rlike '(?i)(insert|update|delete|replace|truncate|create|alter|drop|call|execute)[[:space:]]'";
 
 /// Returns a condition of SQL for an account or a session.
 fn is_local_admin(driver_user: &str) -> String {
@@ -75,7 +78,10 @@ pub(crate) async fn find_privileged_procedure(
             '; give it another definer, or SQL SECURITY INVOKER') warning
         from mysql.global_priv join mysql.proc on definer = concat(user, '@', host)
         where {} and {HAS_PRIVILEGE} and security_type = 'DEFINER' and type <> 'FUNCTION'
-        and db not in ('mysql', 'sys') order by 1 limit 1",
+        and db not in ('mysql', 'sys') and ({MAY_WRITE} or exists (select 1 from mysql.proc callee
+            where callee.type = 'FUNCTION' and {MAY_WRITE}
+            and locate(concat(callee.name, '('), convert(mysql.proc.body using utf8mb3))))
+        order by 1 limit 1",
         is_local_admin(driver_user)
     );
     Ok(session.run(&[&query]).await?.all("warning").first().cloned())

@@ -55,6 +55,8 @@ pub struct ServerStatus {
     pub(crate) is_full: bool,
     /// By default, the commits of some role or database do not wait for a standby.
     pub(crate) has_local_commits: bool,
+    /// Commits still wait for a standby, although the setting names none.
+    pub(crate) has_unreleased_commits: bool,
     /// The database and the statement that make a subscription's commits wait for a standby.
     pub(crate) subscription_remedy: Option<String>,
     /// Primary only: the database and quoted name of each one with `synchronous_commit = off`.
@@ -144,6 +146,7 @@ impl ServerStatus {
             return Some(format!("{name} has log that this primary never wrote; reseed that copy"));
         }
         let problems = [
+            (self.has_unreleased_commits, "its commits wait until the running checkpoint ends"),
             (
                 other_copies > 0 && ["", "localhost"].contains(&self.listen_addresses.as_str()),
                 "listen_addresses lets no other copy connect; change it, and stop the server",

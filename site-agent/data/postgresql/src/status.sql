@@ -35,6 +35,11 @@ select is_standby, conninfo, synchronous_names,
     current_setting('synchronous_commit') in ('off', 'local') or exists (
         select from pg_db_role_setting, unnest(setconfig) setting
         where setting ~* '^synchronous_commit=(off|local|false|no|0)$') has_local_commits,
+    -- Only the checkpointer releases them, and it reads no settings while it syncs files.
+    case when not is_standby and synchronous_names = ''
+        and pg_conf_load_time() < now() - interval '2 s'
+        then exists (select from pg_stat_get_activity(null) where wait_event = 'SyncRep')
+        else false end has_unreleased_commits,
     -- A subscription has its own setting, which is off by default.
     (select min(format('%I: ALTER SUBSCRIPTION %I SET (synchronous_commit = on)', datname, subname))
         from pg_subscription join pg_database on pg_database.oid = subdbid

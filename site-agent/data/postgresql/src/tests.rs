@@ -29,7 +29,7 @@ use crate::upstream::{is_segment_removed, parse_conninfo};
 const STATUS: &str = r#"{"is_standby": false, "conninfo": "", "restore_command": "",
     "is_streaming": false, "synchronous_names": "FIRST 1 (\"rome~0badcafe\")",
     "system_identifier": 7, "started_at": "1.5", "durable_offset": 90, "written_offset": 99,
-    "received_offset": 0, "is_full": false,
+    "received_offset": 0, "is_full": false, "has_unreleased_commits": false,
     "wal_layout": {"alignment": 8, "page_size": 8192, "segment_size": 16777216},
     "primary_timeline": 2, "is_replay_complete": false, "is_replay_paused": false,
     "is_replay_delayed": false, "max_wal_senders": 10, "listen_addresses": "*",

@@ -201,10 +201,34 @@ pub async fn rewind(
         let range = flushed.saturating_sub(start)..size.0.min(last - start);
         fetch_segment(server, &mut source, &name, size, range).await?;
     }
+    ensure_complete_log(&server.directory, size, timeline, filter.wanted.start..last)?;
     copy_config_files(&saved, &server.directory).await?;
     site_files::restore(&saved, &server.directory)?;
     finish_as_standby(server).await?;
     Ok(SavedData { path: Some(saved), transactions, is_seeded: false, warning })
+}
+
+/// `pg_rewind` succeeds even if the source has removed log that follows the fork. `range` begins
+/// at a segment's start. The segments of `abandoned_timeline` do not count.
+fn ensure_complete_log(
+    directory: &Path,
+    size: SegmentSize,
+    abandoned_timeline: u32,
+    range: Range<u64>,
+) -> Result<()> {
+    // Without a label, `pg_rewind` has found nothing to undo, and the copy is consistent.
+    if !directory.join("backup_label").exists() {
+        return Ok(());
+    }
+    let prefix = format!("{abandoned_timeline:08X}");
+    let mut segments = size.list(directory, range.clone())?;
+    segments.retain(|(_, path)| !file_name(path).starts_with(&prefix));
+    segments.dedup_by_key(|(start, _)| *start);
+    ensure!(
+        range.step_by(size.0 as usize).eq(segments.iter().map(|(start, _)| *start)),
+        "the primary has removed its log since the fork, so a reseed follows"
+    );
+    Ok(())
 }
 
 /// `pg_rewind` fails halfway at a read-only file, such as a key. Root may own it, so a private copy

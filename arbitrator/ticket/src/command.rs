@@ -112,7 +112,7 @@ pub enum Command {
         name: TicketName,
     },
     /// Changes the ledger's record of the ticket's replicated data, such as a copy's report or
-    /// promotion (D1 to D9).
+    /// promotion (D1 to D10).
     Data {
         name: TicketName,
         op: Box<DataOp>,

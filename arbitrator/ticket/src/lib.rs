@@ -3,7 +3,7 @@
 //!
 //! The crate consists of state machines without I/O, clocks, threads, randomness or logging. They
 //! take inputs with a local time and return effects. The same code runs in the daemons, the model
-//! checker and the simulator. Comments cite the rules R1 to R21 and D1 to D9, and the inequalities
+//! checker and the simulator. Comments cite the rules R1 to R21 and D1 to D10, and the inequalities
 //! I1 to I5, from docs/explanation/protocol.md. `rules.rs` has a function for each decision that a
 //! rule makes, together with the mutants that break it.
 //!
@@ -16,7 +16,7 @@
 //! | [`promise`] | a voter's leases to sessions, and its fence votes (R1 to R4) |
 //! | [`failover`] | the leader's duties: expire, grant, revoke by force |
 //! | [`holder`] | a site's session: deadline, run and stop (R12 to R18) |
-//! | [`data`] | the copies of a database, and what a takeover would lose (D1 to D9) |
+//! | [`data`] | the copies of a database, and what a takeover would lose (D1 to D10) |
 //! | [`report`] | the sites' reports on themselves, with their [`finding`]s |
 //! | [`trail`] | the records of who has changed what |
 //! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |

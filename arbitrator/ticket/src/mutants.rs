@@ -219,6 +219,8 @@ bugs! {
     MarkIgnored = "mark-ignored" breaks "D9";
     /// A copy is trusted although no voter remembers its position.
     ForgottenCopyTrusted = "forgotten-copy-trusted" breaks "D9";
+    /// A standby's offset counts although it has written the end of its log itself.
+    LocalLogTrusted = "local-log-trusted" breaks "D10";
     /// A standby stays synchronous although two servers use its name.
     DuplicateNameTrusted = "duplicate-name-trusted" breaks "O4";
     /// Commits keep waiting for a name whose standby lacks what was acknowledged.

@@ -641,6 +641,11 @@ pub(crate) fn d9_may_close_epoch(is_remembered: bool) -> bool {
     is_remembered || is_active(Bug::ForgottenCopyTrusted)
 }
 
+/// A copy that has written on another one's timeline has an offset that proves nothing.
+pub(crate) fn d10_must_taint(has_foreign_log: bool) -> bool {
+    has_foreign_log && !is_active(Bug::LocalLogTrusted)
+}
+
 /// Two senders of one name show an impostor, and so does a standby that lacks what was acknowledged
 /// in its name.
 pub(crate) fn o4_is_name_suspect(is_duplicate: bool, lacks_acknowledged: bool) -> bool {

@@ -27,8 +27,8 @@ pub enum Lineage {
         shared_offset: u64,
         extra_writes: u64,
     },
-    /// The copy was promoted outside of Tierce, or its timeline is older than the oldest retained
-    /// fork.
+    /// The copy has written outside of Tierce (D3, D10), or its timeline is older than the oldest
+    /// retained fork.
     Unrelated,
     ForeignDatabase,
 }

@@ -402,6 +402,8 @@ impl CopyManager {
                 };
                 detach.or_else(|| context.rejoin_step(policy))
             }
+            // Its log would overwrite the end of this one, which may be the only true one (D10).
+            (CopyRole::Standby, _) if data.copies.get(primary).is_some_and(|c| c.tainted) => detach,
             (CopyRole::Standby, _) => {
                 let follows = observation.upstream.as_ref() == Some(primary);
                 let dispute = data.disputes.get(context.local_copy);

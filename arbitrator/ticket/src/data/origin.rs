@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CopyReport, Position, ReplicationState};
 use crate::ids::CopyName;
+use crate::rules;
 
 /// Which server has written the end of a standby's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -78,7 +79,7 @@ impl ReplicationState {
                 _ => self.copies.contains_key(&author),
             },
         };
-        if has_diverged {
+        if rules::d10_must_taint(has_diverged) {
             self.taint(name, previous == Some(position));
         } else if let Some(record) = self.copies.get(&author).filter(|record| !record.tainted)
             && let Some(end) = LogEnd::from_report(&record.report)

@@ -29,6 +29,7 @@ pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
         Bug::MarkIgnored => ScriptedTest("one voter tells a restart from a restore"),
         Bug::StaleMarkCounts => ScriptedTest("a voter's old memory verifies nothing"),
         Bug::ForgottenCopyTrusted => ScriptedTest("a forgotten copy waits"),
+        Bug::LocalLogTrusted => ScriptedTest("a copy's own log does not hide a restore"),
         Bug::DuplicateNameTrusted | Bug::FalseAcknowledgementTrusted => {
             ScriptedTest("a standby abandons a disputed name")
         }

@@ -28,11 +28,11 @@ use tierce_ticket::mutants::Bug;
 /// The IDs of the rules and timing inequalities in docs/explanation/protocol.md, plus three
 /// containment rules (C3, C4, C6) and four of DRBD. The run fails if no mutant breaks one of them.
 /// Inequality I4 is omitted because `tierce-link` tests it.
-const RULES_REQUIRING_MUTANTS: [&str; 51] = [
+const RULES_REQUIRING_MUTANTS: [&str; 52] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
-    "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "O4", "C3", "C4", "C6", "S3", "S1", "S4",
-    "B1", "B2", "B3", "B4", "L1", "L3", "L4",
+    "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10", "O4", "C3", "C4", "C6", "S3",
+    "S1", "S4", "B1", "B2", "B3", "B4", "L1", "L3", "L4",
 ];
 /// Selects the mutants that `--canary` runs, by their own name or by the name of their rule test.
 /// They are easy to detect, so a survivor means that the detectors are broken.

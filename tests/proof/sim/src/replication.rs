@@ -1,4 +1,4 @@
-//! Checks the replication rules D1 to D9 and O4 of docs/explanation/protocol.md under random
+//! Checks the replication rules D1 to D10 and O4 of docs/explanation/protocol.md under random
 //! faults.
 //!
 //! The model checker checks these rules with a simplified ledger. Here real members commit the
@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::data::{
-    Certainty, CopyContext, CopyManager, CopyRole, CopyStep, DataOp, MaxLoss, Position,
+    Certainty, CopyContext, CopyManager, CopyRole, CopyStep, DataOp, LogOrigin, MaxLoss, Position,
     RejoinPolicy, ReplicationState, ServiceIntent, StandbyId, StandbyName, StoreObservation,
     TimelineFork, Unit,
 };
@@ -32,6 +32,8 @@ use crate::world::sim_log;
 use crate::{NANOS_PER_MS, World};
 
 const REPLICATED_TICKET: TicketId = TicketId(1);
+/// Stands for the timeline of a write that a crash recovery has made outside of Tierce.
+const RECOVERY_WRITE: u32 = 0;
 const STEP_INTERVAL_MS: u64 = 20;
 /// The probability, per step, that an idle agent inspects its store.
 const IDLE_STORE_POLL_CHANCE_PERCENT: u64 = 10;
@@ -387,6 +389,10 @@ impl ReplicationSim {
                 timeline: site.timeline,
                 offset: site.timeline_by_offset.len() as u64,
             }),
+            log_origin: match site.timeline_by_offset.last() {
+                Some(&RECOVERY_WRITE) => LogOrigin::Restored,
+                _ => LogOrigin::Replicated,
+            },
             replicas: senders.into_iter().collect(),
             duplicate_replicas,
             standby_id: self.standby_name(i).id,

@@ -124,3 +124,25 @@ fn late_report_of_an_older_timeline_does_not_discredit_a_file_copy() {
     }
     assert_eq!(fixture.0.reported_offset(&parse_name("c")), Some(400));
 }
+
+#[test]
+fn standby_leaves_a_primary_that_has_diverged() {
+    let primary: CopyName = parse_name("a");
+    for (log_origin, upstream, expected) in [
+        (LogOrigin::Replicated, None, Some(CopyStep::Follow(primary.clone()))),
+        (LogOrigin::Restored, None, None),
+        (LogOrigin::Restored, Some(primary.clone()), Some(CopyStep::Detach)),
+    ] {
+        let mut fixture = running_cluster(0);
+        fixture.report_position("a", 2, 1010, CopyReport { log_origin, ..standby_report() });
+        let observation = StoreObservation {
+            role: CopyRole::Standby,
+            system_id: "db".to_owned(),
+            position: Some(Position { timeline: 2, offset: 300 }),
+            upstream,
+            ..StoreObservation::default()
+        };
+        let step = next_driver_step(&mut fixture, &mut CopyManager::default(), "b", &observation);
+        assert_eq!(step, expected);
+    }
+}

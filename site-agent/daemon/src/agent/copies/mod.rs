@@ -1,4 +1,4 @@
-//! Manages this site's copies of the tickets' data (rules D1 to D9 in
+//! Manages this site's copies of the tickets' data (rules D1 to D10 in
 //! docs/explanation/protocol.md).
 //!
 //! - This module writes the configured `max-loss` and list of copies to the ledger.

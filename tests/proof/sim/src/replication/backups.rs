@@ -1,10 +1,10 @@
-//! Scripted tests in which a restored backup replaces a copy (D9) or poses as one (O4). The
+//! Scripted tests in which a restored backup replaces a copy (D9, D10) or poses as one (O4). The
 //! simulation itself asserts that no promotion loses a write.
 
 use tierce_ticket::data::{ANY_LOSS, PromotionBlocker};
 
 use super::{Command, DataOp, Fault, FaultInjector, REPLICATED_TICKET, ReplicationSim, SimConfig};
-use super::{TICKET_NAMES, log_tail, ticket_name};
+use super::{RECOVERY_WRITE, TICKET_NAMES, log_tail, ticket_name};
 
 const PRIMARY: usize = 0;
 const STANDBY: usize = 1;
@@ -113,6 +113,20 @@ pub(crate) fn forgotten_copy_waits_for_the_other_copy_or_an_operator() {
             let name = ticket_name(TICKET_NAMES[0]);
             sim.world.execute_command_ok(STANDBY, Command::Data { name, op });
         }
+        sim.run_until_write_acked();
+    }
+}
+
+pub(crate) fn own_log_does_not_hide_a_restore() {
+    for site in [STANDBY, PRIMARY] {
+        let mut sim = ReplicationSim::start_synchronous();
+        sim.inject([PRIMARY, STANDBY].map(Fault::PowerOff));
+        sim.restore_backup(site);
+        sim.sites[site].timeline_by_offset.extend([RECOVERY_WRITE; 1_000]);
+        sim.inject([Fault::Start(site)]);
+        sim.run_for_ms(15_000);
+        assert_eq!(sim.stats.promotions, 0);
+        sim.inject([Fault::Start(1 - site)]);
         sim.run_until_write_acked();
     }
 }

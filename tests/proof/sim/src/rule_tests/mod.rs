@@ -348,6 +348,11 @@ pub const RULE_TESTS: &[RuleTest] = &[
         run: backups::forgotten_copy_waits_for_the_other_copy_or_an_operator,
     },
     RuleTest {
+        name: "a copy's own log does not hide a restore",
+        rule_id: "D10",
+        run: backups::own_log_does_not_hide_a_restore,
+    },
+    RuleTest {
         name: "a standby abandons a disputed name",
         rule_id: "O4",
         run: backups::standby_abandons_a_name_that_an_impostor_uses,

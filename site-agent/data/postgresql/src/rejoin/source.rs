@@ -14,6 +14,8 @@ use crate::server::LocalServer;
 
 const COPY_HEADER: &[u8; 19] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const READ_TIMEOUT: Duration = Duration::from_mins(2);
+/// `psql` passes only whole rows on, and each must arrive within `READ_TIMEOUT`.
+const FILE_CHUNK_BYTES: u64 = 1 << 20;
 const MAX_COLUMNS: i16 = 4;
 pub(super) const MAX_VALUE_BYTES: u64 = 16 << 20;
 
@@ -75,11 +77,18 @@ impl SourceSession {
         bytes: u64,
     ) -> Result<Vec<u8>> {
         let path = text_literal(path.as_bytes());
-        self.start_query(&format!("select pg_read_binary_file({path}, {start}, {bytes}, false)"))
-            .await?;
-        let content = self.next_row().await?.and_then(|mut row| row.pop()?).unwrap_or_default();
-        let is_complete = content.len() as u64 == bytes && self.next_row().await?.is_none();
-        ensure!(is_complete, "the primary has sent an incomplete log");
+        let sql = format!(
+            "select pg_read_binary_file({path}, {start} + done,
+                least({FILE_CHUNK_BYTES}, {bytes} - done), false)
+            from generate_series(0, {bytes}::bigint - 1, {FILE_CHUNK_BYTES}) done"
+        );
+        self.start_query(&sql).await?;
+        let mut content = Vec::new();
+        while let Some(mut row) = self.next_row().await? {
+            content.extend(row.pop().flatten().unwrap_or_default());
+            ensure!(content.len() as u64 <= bytes, "the primary has sent too much log");
+        }
+        ensure!(content.len() as u64 == bytes, "the primary has sent an incomplete log");
         Ok(content)
     }
 

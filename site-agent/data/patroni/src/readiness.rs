@@ -81,7 +81,8 @@ impl Patroni {
         let seconds = self.loop_wait.get().saturating_add(MAX_CYCLE_DELAY).as_secs();
         let is_overdue = format!(
             "extract(epoch from now() - max(query_start)) > {seconds} from pg_stat_activity
-            where application_name in ('Patroni heartbeat', 'Patroni')"
+            where application_name in ('Patroni heartbeat', 'Patroni')
+            and usesysid in (select oid from pg_roles where rolsuper)"
         );
         let text = "Patroni has stopped checking its server; see: journalctl -u patroni";
         Ok(session.query_bool(&is_overdue).await?.then(|| text.to_owned()))

@@ -6,7 +6,6 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -176,9 +175,8 @@ impl TemporaryRule {
                     _ => {
                         let conflict = conflict_path(path);
                         if conflict.try_exists()? {
-                            let mut file = File::options().append(true).open(conflict)?;
-                            file.write_all(&[b"\n", fs::read(&spare)?.as_slice()].concat())?;
-                            file.sync_all()?;
+                            let edits = [fs::read(&conflict)?, fs::read(&spare)?].join(&b'\n');
+                            AtomicWrite::durable().keep_permissions().write(&conflict, edits)?;
                         } else {
                             rename_durably(&spare, &conflict)?;
                         }
@@ -202,6 +200,7 @@ impl Drop for TemporaryRule {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;

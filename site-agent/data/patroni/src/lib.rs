@@ -385,10 +385,7 @@ impl Driver for Patroni {
             self.readiness.borrow_mut().record_start(time);
         }
         let others = self.spec.other_copies().count();
-        let peers = || {
-            let addresses = self.spec.other_copies().filter_map(|c| self.spec.addresses.get(c));
-            addresses.filter_map(|address| self.remote_server(address).ok()).collect()
-        };
+        let peers = || self.spec.other_addresses().flat_map(|a| self.remote_server(a)).collect();
         let mut observation = self
             .status_reader
             .observe(&server, others, peers, |status| membership.upstream(&status.restore_command))
@@ -476,7 +473,7 @@ impl Driver for Patroni {
             warnings.entry(WarningKind::Other).or_insert(text);
         }
         self.warnings.replace(warnings);
-        self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?)
+        self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?).await
     }
 
     async fn start(&self) -> Result<()> {
@@ -698,7 +695,7 @@ impl Driver for Patroni {
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
         let (server, remote) = (self.server(), self.remote_server(&source.address)?);
-        let (system, timeline) = remote.identify(&server).await?;
+        let (system, _) = remote.identify(&server).await?;
         let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
         // Patroni exits if the data directory does not match the identifier in etcd.
         ensure!(
@@ -708,7 +705,7 @@ impl Driver for Patroni {
             server.home.display()
         );
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
+        let _ = async { self.archive()?.save_backlog().await }.await;
         let main_file = self.server_config_file(&server.home)?;
         let saved = rejoin::seed(&server, &remote, &self.directory, &main_file).await?;
         self.start_rejoined(source).await;

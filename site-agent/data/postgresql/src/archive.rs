@@ -29,6 +29,8 @@ const MAX_HISTORY_LOOKUPS: u32 = 4;
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 const SPOOL_RESERVE_BYTES: u64 = 256 << 20;
+/// Names the newest timeline that the copy has received while it had no backlog.
+const RECEIVED_TIMELINE_FILE: &str = "tierce.received-timeline";
 
 #[derive(Clone, Debug)]
 pub struct Archive {
@@ -41,8 +43,9 @@ pub struct Archive {
     is_primary_only: bool,
     archive_command: Option<String>,
     restore_command: Option<String>,
-    /// Another server has written these. A diverged copy has other log under their names (D10).
-    foreign_timelines: Vec<u32>,
+    /// The copy has no backlog up to this timeline. A segment that waits there is from a run
+    /// outside of standby mode, and would take the name of the primary's (D10).
+    last_foreign_timeline: u32,
 }
 
 impl Postgresql {
@@ -64,8 +67,16 @@ pub struct ArchiveTask(RefCell<Option<JoinHandle<Result<()>>>>);
 impl ArchiveTask {
     /// # Errors
     ///
-    /// Fails if the backlog cannot be listed.
-    pub fn start_if_needed(&self, archive: Archive, status: &ServerStatus) -> Result<()> {
+    /// Fails if the backlog cannot be listed, or the received timeline cannot be saved.
+    pub async fn start_if_needed(&self, archive: Archive, status: &ServerStatus) -> Result<()> {
+        self.spawn_if_needed(archive.clone(), status)?;
+        match status.received_timeline {
+            Some(timeline) => archive.record_received_timeline(timeline).await,
+            None => Ok(()),
+        }
+    }
+
+    fn spawn_if_needed(&self, archive: Archive, status: &ServerStatus) -> Result<()> {
         let mut task = self.0.borrow_mut();
         task.take_if(|task| task.is_finished());
         // A standby without an upstream may be promoted again, and then archives by itself.
@@ -110,6 +121,8 @@ fn mark_done(wal_dir: &Path, file: &str) -> Result<()> {
 impl Archive {
     fn new(server: &LocalServer, configuration: &Configuration) -> Self {
         let command = configuration.get("archive_command").filter(|command| !command.is_empty());
+        let received = fs::read_to_string(server.directory.join(RECEIVED_TIMELINE_FILE));
+        let received_timeline = received.ok().and_then(|text| text.parse().ok());
         Self {
             helper: server.helper.clone(),
             data_dir: server.directory.clone(),
@@ -119,15 +132,16 @@ impl Archive {
             is_primary_only: configuration.flag("archive_mode") == Some(true),
             archive_command: command.map(str::to_owned),
             restore_command: None,
-            foreign_timelines: Vec::from_iter(server.backup_timeline()),
+            last_foreign_timeline: received_timeline.max(server.backup_timeline()).unwrap_or(0),
         }
     }
 
-    /// Leaves the timeline of another primary out of the backlog.
-    #[must_use]
-    pub fn exclude_timeline(mut self, timeline: u32) -> Self {
-        self.foreign_timelines.push(timeline);
-        self
+    /// A promotion need not undo this, because it begins a later timeline.
+    async fn record_received_timeline(&self, timeline: u32) -> Result<()> {
+        if timeline > self.last_foreign_timeline && self.server_backlog()?.is_empty() {
+            write_file(&self.data_dir.join(RECEIVED_TIMELINE_FILE), timeline.to_string()).await?;
+        }
+        Ok(())
     }
 
     /// Reads the settings from `postgresql.conf`. The result ignores `restore_command`.
@@ -185,11 +199,9 @@ impl Archive {
     pub(crate) fn server_backlog(&self) -> Result<Vec<String>> {
         let mut files =
             if self.is_primary_only { list_backlog(&self.wal_dir())? } else { Vec::new() };
-        for timeline in &self.foreign_timelines {
-            // A promotion leaves its parent's last segment as a partial one.
-            let prefix = format!("{timeline:08X}");
-            files.retain(|file| !file.starts_with(&prefix) || file.contains('.'));
-        }
+        let last_foreign = format!("{:08X}", self.last_foreign_timeline);
+        // A promotion leaves its parent's last segment as a partial one.
+        files.retain(|file| file.get(..8) > Some(&last_foreign) || file.contains('.'));
         Ok(files)
     }
 
@@ -264,7 +276,7 @@ impl Archive {
 
     /// A rewind also copies the marks of the primary's backlog, which the primary archives itself.
     pub fn forget_backlog(&self) -> Result<()> {
-        let archive = Self { foreign_timelines: Vec::new(), ..self.clone() };
+        let archive = Self { last_foreign_timeline: 0, ..self.clone() };
         archive.server_backlog()?.iter().try_for_each(|file| mark_done(&self.wal_dir(), file))
     }
 

@@ -154,10 +154,7 @@ impl Driver for Postgresql {
             parse_conninfo(&status.conninfo).map(|(_, upstream)| upstream)
         };
         let other_copies = self.spec.other_copies().count();
-        let peers = || {
-            let addresses = self.spec.other_copies().filter_map(|c| self.spec.addresses.get(c));
-            addresses.map(|address| RemoteServer::new(address)).collect()
-        };
+        let peers = || self.spec.other_addresses().map(RemoteServer::new).collect();
         let mut observation =
             self.status_reader.observe(server, other_copies, peers, find_upstream).await?;
         if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
@@ -334,9 +331,8 @@ impl Driver for Postgresql {
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         let remote = RemoteServer::new(&source.address);
-        let (_, timeline) = remote.identify(&self.server).await?;
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
+        let _ = async { self.archive()?.save_backlog().await }.await;
         let saved = rejoin::seed(&self.server, &remote, self, &self.params.config_file).await?;
         self.start_after_rejoin(source).await;
         Ok(saved)

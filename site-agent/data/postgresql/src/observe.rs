@@ -41,6 +41,7 @@ pub struct ServerStatus {
     pub(crate) written_offset: u64,
     /// How far the WAL receiver has flushed since the server's start, or 0.
     pub(crate) received_offset: u64,
+    pub(crate) received_timeline: Option<u32>,
     pub(crate) primary_timeline: Option<u32>,
     /// The standby follows nobody, and has applied all of its log.
     pub(crate) is_replay_complete: bool,
@@ -146,7 +147,10 @@ impl ServerStatus {
             return Some(format!("{name} has log that this primary never wrote; reseed that copy"));
         }
         let problems = [
-            (self.has_unreleased_commits, "its commits wait until the running checkpoint ends"),
+            (
+                self.has_unreleased_commits,
+                "its commits wait until the running checkpoint ends; check the disk's load",
+            ),
             (
                 other_copies > 0 && ["", "localhost"].contains(&self.listen_addresses.as_str()),
                 "listen_addresses lets no other copy connect; change it, and stop the server",

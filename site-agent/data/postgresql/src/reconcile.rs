@@ -44,7 +44,7 @@ impl Postgresql {
         self.request_first_checkpoint(status.primary_timeline);
         // A demotion has no time for this. `ALTER SYSTEM` reports the file if it stays locked.
         let _ = unlock_auto_conf(&self.server.directory.join(AUTO_CONF)).await;
-        let archive = self.reconcile_archive(&status);
+        let archive = self.reconcile_archive(&status).await;
         let settings = self.reconcile_settings(&session, &status).await;
         let fallback = crate::fallback::reconcile(&self.server, &self.params.config_file).await;
         let slots = self.reconcile_slots(&session, &status).await;
@@ -59,11 +59,11 @@ impl Postgresql {
         warnings.extend(text.map(|text| (kind, text)));
     }
 
-    fn reconcile_archive(&self, status: &ServerStatus) -> Result<()> {
+    async fn reconcile_archive(&self, status: &ServerStatus) -> Result<()> {
         let archive = self.archive()?;
         let gap = self.gap_filler.borrow_mut().poll(&archive, status.primary_timeline);
         self.set_warning(WarningKind::Archive, archive.warning()?.or(gap));
-        self.archive_task.start_if_needed(archive, status)
+        self.archive_task.start_if_needed(archive, status).await
     }
 
     async fn reconcile_settings(&self, session: &Session, status: &ServerStatus) -> Result<()> {

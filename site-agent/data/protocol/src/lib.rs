@@ -62,6 +62,11 @@ impl StoreSpec {
     pub fn other_copies(&self) -> impl Iterator<Item = &CopyName> {
         self.addresses.keys().filter(|copy| **copy != self.local_copy)
     }
+
+    /// Returns the values of the other copies in the table `sites`.
+    pub fn other_addresses(&self) -> impl Iterator<Item = &str> {
+        self.other_copies().map(|copy| self.addresses[copy].as_str())
+    }
 }
 
 /// Another copy, with its value in the table `sites`.

@@ -126,7 +126,7 @@ pub(crate) fn own_log_does_not_hide_a_restore() {
         sim.inject([Fault::Start(site)]);
         sim.run_for_ms(15_000);
         assert_eq!(sim.stats.promotions, 0);
-        sim.inject([Fault::Start(1 - site)]);
+        sim.inject([Fault::PowerOff(site), Fault::Start(1 - site)]);
         sim.run_until_write_acked();
     }
 }

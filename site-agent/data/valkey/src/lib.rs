@@ -3,7 +3,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod clean_shutdown;
-mod renamed_commands;
+mod config_files;
 mod replication;
 mod session;
 mod settings;
@@ -33,7 +33,7 @@ use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::renamed_commands::ConfigFiles;
+use crate::config_files::ConfigFiles;
 use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
 use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
 pub use crate::setup::set_up;
@@ -45,6 +45,10 @@ const KEEP_BACKLOG: &str = "CONFIG SET repl-backlog-ttl 0 repl-diskless-sync-del
 const FORBID_EVICTION: &str = "CONFIG SET replica-ignore-maxmemory yes";
 /// By default, a standby skips a command of its primary that fails, and still advances its offset.
 const FORBID_SKIPPING: &str = "CONFIG SET propagation-error-behavior panic-on-replicas";
+
+/// With the AOF, a server ignores its snapshot.
+const PENDING_AOF_WARNING: &str =
+    "its next start loses its data; run CONFIG SET appendonly yes before it";
 
 fn detach_commands(status: &ServerStatus) -> Vec<Cmd> {
     let mut commands = Vec::new();
@@ -178,7 +182,7 @@ impl Valkey {
     }
 
     /// Returns a warning, if there is one.
-    async fn check_files(&self) -> Result<Option<String>> {
+    async fn check_files(&self, lacks_aof: bool) -> Result<Option<String>> {
         self.password().await?;
         let (config, file) = (self.read_config().await?, self.settings.config_file.display());
         ensure!(
@@ -187,7 +191,9 @@ impl Valkey {
         );
         let files = ConfigFiles::read(&self.settings).await?;
         files.ensure_no_renamed_command()?;
-        Ok(files.disabled_line_warning())
+        let aof_warning =
+            (lacks_aof && files.enables_aof()).then(|| PENDING_AOF_WARNING.to_owned());
+        Ok(aof_warning.or(files.disabled_line_warning()))
     }
 
     async fn observe_running(&self, status: &ServerStatus) -> Result<StoreObservation> {
@@ -272,7 +278,9 @@ impl Driver for Valkey {
                 // After a failure, the position stays unknown until a later observation.
                 let _ = self.record_clean_shutdown(&session, &status).await;
                 observation = self.observe_running(&status).await?;
-                match self.check_files().await {
+                // The server suspends its AOF while it loads data.
+                let is_loading = status.role == CopyRole::Starting || status.is_receiving_snapshot;
+                match self.check_files(!status.has_aof && !is_loading).await {
                     Ok(Some(warning)) => {
                         observation.warnings.insert(WarningKind::Other, warning);
                     }
@@ -299,7 +307,7 @@ impl Driver for Valkey {
     }
 
     async fn check(&self) -> Result<Vec<String>> {
-        let mut errors = Vec::from_iter(self.check_files().await.err());
+        let mut errors = Vec::from_iter(self.check_files(false).await.err());
         let addresses = self.spec.addresses.values();
         errors.extend(addresses.filter_map(|address| replication::split_address(address).err()));
         let mut problems: Vec<_> = errors.iter().map(|error| format!("{error:#}")).collect();

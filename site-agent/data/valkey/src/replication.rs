@@ -11,11 +11,13 @@ use tierce_sys::fs::{rename_durably, sync_dir};
 use tierce_ticket::data::{CopyRole, Position};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::config_files::ConfigFiles;
 use crate::session::{Session, command};
 use crate::settings::FOLLOW_NOBODY;
 use crate::status::{ServerStatus, TimelineMarker};
-use crate::{BLOCK_WRITES, FORBID_EVICTION, FORBID_SKIPPING, Valkey};
+use crate::{BLOCK_WRITES, FORBID_EVICTION, FORBID_SKIPPING, PENDING_AOF_WARNING, Valkey};
 
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_TRANSFER_STALL: Duration = Duration::from_secs(15);
 const MAX_MEMORY_FILE: &str = "tierce/primary-maxmemory";
@@ -207,11 +209,21 @@ impl Valkey {
         Ok(folder)
     }
 
+    /// The server answers while it loads its files, and exits when it meets damage.
+    async fn start_and_load(&self) -> Result<Session> {
+        self.start().await?;
+        let (session, _) = self.query_local().await?;
+        let has_loaded = async || Ok(session.status().await?.role != CopyRole::Starting);
+        wait_until(Duration::MAX, has_loaded).await?;
+        Ok(session)
+    }
+
     /// Returns the folder with the old copy, if there was one.
     pub(crate) async fn replace_copy(&self, source: &Peer) -> Result<Option<PathBuf>> {
         self.connect_to_primary(source).await?;
         let mut saved = None;
-        if self.start().await.is_err() && !self.is_running().await? {
+        let has_exited = async || Ok(!self.is_running().await?);
+        if self.start_and_load().await.is_err() && wait_until(EXIT_TIMEOUT, has_exited).await? {
             // Its files may be damaged.
             let directory = &self.settings.directory;
             let folder = directory.join(format!("tierce/saved-{}", timestamp()));
@@ -219,7 +231,7 @@ impl Valkey {
                 fs::create_dir_all(saved.insert(folder.clone()))?;
                 rename_durably(&directory.join(&name), &folder.join(&name))?;
             }
-            self.start().await?;
+            self.start_and_load().await?;
         }
         self.detach().await?;
         let (session, status) = self.query_local().await?;
@@ -274,16 +286,17 @@ impl Valkey {
             upstream.is_some() || !status.has_aof,
             "it would lose its offset, because it has an AOF; restart it while it follows a primary"
         );
+        ensure!(
+            status.has_aof || !ConfigFiles::read(&self.settings).await?.enables_aof(),
+            PENDING_AOF_WARNING
+        );
         // After a full copy, the server refuses to shut down until it has written its first AOF.
         wait_until(Duration::MAX, async || Ok(!session.is_rewriting_aof().await?)).await?;
         self.detach().await?;
         let location = self.known_location(&session.status().await?).await;
         session.shut_down().await?;
         wait_until(Duration::MAX, async || Ok(!self.is_running().await?)).await?;
-        self.start().await?;
-        let (session, _) = self.query_local().await?;
-        let has_loaded = async || Ok(session.status().await?.role != CopyRole::Starting);
-        wait_until(Duration::MAX, has_loaded).await?;
+        let session = self.start_and_load().await?;
         if let (Some(upstream), Ok((system_id, position))) = (upstream, location)
             && session.status().await?.has_aof
         {

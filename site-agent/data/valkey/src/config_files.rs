@@ -1,6 +1,6 @@
-//! Finds and disables each `rename-command` that would make the server unmanageable.
+//! Finds the lines that would harm the server at its next start.
 //!
-//! No start option can bring a deleted command back, so the line itself must go.
+//! No start option can bring a renamed command back, so that line itself must go.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -49,6 +49,11 @@ impl ConfigFiles {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn enables_aof(&self) -> bool {
+        let mut values = self.0.values().filter_map(|text| find_directive(text, &["appendonly"]));
+        values.any(|value| value.trim_matches(['"', '\'']).eq_ignore_ascii_case("yes"))
     }
 
     /// The operator must learn that clients can use the command again.

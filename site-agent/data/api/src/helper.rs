@@ -25,6 +25,8 @@ pub enum HelperRequest {
     },
     /// Answers true if the server has a process, but no listening socket.
     CheckListeners,
+    /// Fails unless the profile's restart barrier is in place.
+    VerifyRestartBarrier,
     DisconnectClients {
         max_count: usize,
     },
@@ -139,6 +141,15 @@ impl HelperClient {
     /// Returns true only if the server surely runs, and surely admits no client.
     pub async fn runs_without_listener(&self) -> bool {
         self.call(HelperRequest::CheckListeners).await.unwrap_or(false)
+    }
+
+    /// Works even if the store's user has lost its access to the data directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server could restart as a primary, or if the profile has no restart barrier.
+    pub async fn verify_restart_barrier(&self) -> Result<()> {
+        self.call(HelperRequest::VerifyRestartBarrier).await
     }
 
     /// Ends the TCP connections that were the last to fill the server, without its cooperation.

@@ -19,6 +19,7 @@ mod rest;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -303,6 +304,44 @@ impl Patroni {
             && self.server_confirms(&format!("pg_is_in_recovery() and not {HAS_NO_UPSTREAM}")).await
     }
 
+    /// Every promotion begins here, so an unsafe set-up fails before the ledger has a fork.
+    async fn detach_upstream(&self) -> Result<DetachOutcome> {
+        self.cancel_promotion().await?;
+        self.unblock_patroni().await;
+        let mut may_restart = true;
+        loop {
+            let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
+            let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
+            loop {
+                let other_leader = self.set_mode_unless_led(&mode).await?;
+                change_file(FileChange::Remove(self.following_marker())).await?;
+                if other_leader.is_some() {
+                    return Ok(DetachOutcome::NotElected);
+                }
+                if wait_until(POLL_TIMEOUT, async || Ok(self.server_confirms(&is_applied).await))
+                    .await?
+                {
+                    break;
+                }
+                ensure!(!self.stays_closed().await, "{CLOSED_PROBLEM}");
+            }
+            let session = self.session().await?;
+            session.replay_all().await?;
+            let must_restart = std::mem::take(&mut may_restart)
+                && (self.has_outdated_limit().await?
+                    || access_fault::needs_restart(&self.server(), &session).await?);
+            if !must_restart {
+                break;
+            }
+            let _ = self.restart().await; // the old server is better than no primary
+        }
+        let (_, problem) = self.inspect_cluster(REQUEST_TIMEOUT).await?;
+        match self.file_problems().into_iter().next().or(problem) {
+            Some(problem) => bail!(problem),
+            None => Ok(DetachOutcome::Detached),
+        }
+    }
+
     async fn cancel_promotion(&self) -> Result<()> {
         change_file(FileChange::Remove(self.permit_file())).await?;
         self.server().remove_placeholders().await
@@ -419,7 +458,7 @@ impl Driver for Patroni {
     }
 
     fn is_listener_blocked(&self) -> bool {
-        self.server().is_postmaster_blocked()
+        self.status_reader.is_listener_blocked(&self.server())
     }
 
     async fn check(&self) -> Result<Vec<String>> {
@@ -542,42 +581,8 @@ impl Driver for Patroni {
         bail!("it receives no log from {name}; see the logs of Patroni and PostgreSQL")
     }
 
-    /// Every promotion begins here, so an unsafe set-up fails before the ledger has a fork.
     async fn detach(&self) -> Result<DetachOutcome> {
-        self.cancel_promotion().await?;
-        self.unblock_patroni().await;
-        let mut may_restart = true;
-        loop {
-            let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
-            let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
-            loop {
-                let other_leader = self.set_mode_unless_led(&mode).await?;
-                change_file(FileChange::Remove(self.following_marker())).await?;
-                if other_leader.is_some() {
-                    return Ok(DetachOutcome::NotElected);
-                }
-                if wait_until(POLL_TIMEOUT, async || Ok(self.server_confirms(&is_applied).await))
-                    .await?
-                {
-                    break;
-                }
-                ensure!(!self.stays_closed().await, "{CLOSED_PROBLEM}");
-            }
-            let session = self.session().await?;
-            session.replay_all().await?;
-            let must_restart = std::mem::take(&mut may_restart)
-                && (self.has_outdated_limit().await?
-                    || access_fault::needs_restart(&self.server(), &session).await?);
-            if !must_restart {
-                break;
-            }
-            let _ = self.restart().await; // the old server is better than no primary
-        }
-        let (_, problem) = self.inspect_cluster(REQUEST_TIMEOUT).await?;
-        match self.file_problems().into_iter().next().or(problem) {
-            Some(problem) => bail!(problem),
-            None => Ok(DetachOutcome::Detached),
-        }
+        self.server().stop_if_hung_during(self.detach_upstream()).await
     }
 
     /// The site's cluster has stopped or fenced the old primary. The leader key of a dead member
@@ -662,7 +667,15 @@ impl Driver for Patroni {
         }
         let server = self.server();
         server.demote(remaining()).await?;
-        RESTART_BARRIER.verify(&server.directory)
+        match RESTART_BARRIER.verify(&server.directory) {
+            Err(error)
+                if error.downcast_ref().map(io::Error::kind)
+                    == Some(ErrorKind::PermissionDenied) =>
+            {
+                server.helper.verify_restart_barrier().await
+            }
+            result => result,
+        }
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {
@@ -695,7 +708,7 @@ impl Driver for Patroni {
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
         let (server, remote) = (self.server(), self.remote_server(&source.address)?);
-        let (system, _) = remote.identify(&server).await?;
+        let (system, timeline) = remote.identify(&server).await?;
         let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
         // Patroni exits if the data directory does not match the identifier in etcd.
         ensure!(
@@ -705,7 +718,7 @@ impl Driver for Patroni {
             server.home.display()
         );
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.save_backlog().await }.await;
+        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
         let main_file = self.server_config_file(&server.home)?;
         let saved = rejoin::seed(&server, &remote, &self.directory, &main_file).await?;
         self.start_rejoined(source).await;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, HelperClient, Result, ensure};
-use tierce_sys::fs::{rename_durably, sync_dir};
+use tierce_sys::fs::{AtomicWrite, rename_durably, sync_dir};
 use tierce_sys::process::ProgramRunner;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -46,6 +46,7 @@ pub struct Archive {
     /// The copy has no backlog up to this timeline. A segment that waits there is from a run
     /// outside of standby mode, and would take the name of the primary's (D10).
     last_foreign_timeline: u32,
+    excluded_timeline: Option<u32>,
 }
 
 impl Postgresql {
@@ -133,15 +134,26 @@ impl Archive {
             archive_command: command.map(str::to_owned),
             restore_command: None,
             last_foreign_timeline: received_timeline.max(server.backup_timeline()).unwrap_or(0),
+            excluded_timeline: None,
         }
     }
 
     /// A promotion need not undo this, because it begins a later timeline.
     async fn record_received_timeline(&self, timeline: u32) -> Result<()> {
-        if timeline > self.last_foreign_timeline && self.server_backlog()?.is_empty() {
-            write_file(&self.data_dir.join(RECEIVED_TIMELINE_FILE), timeline.to_string()).await?;
+        if timeline <= self.last_foreign_timeline || !self.list_own_backlog()?.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let path = self.data_dir.join(RECEIVED_TIMELINE_FILE);
+        // A backup may read the data directory as a member of its group.
+        let write = AtomicWrite::durable().keep_permissions();
+        blocking(move || Ok(write.write(&path, timeline.to_string())?)).await
+    }
+
+    /// Leaves the timeline of another primary out of the backlog. A file copy of that primary has
+    /// no record of it.
+    #[must_use]
+    pub fn exclude_timeline(self, timeline: u32) -> Self {
+        Self { excluded_timeline: Some(timeline), ..self }
     }
 
     /// Reads the settings from `postgresql.conf`. The result ignores `restore_command`.
@@ -197,11 +209,17 @@ impl Archive {
 
     /// The files in `pg_wal` that a demotion leaves to the driver.
     pub(crate) fn server_backlog(&self) -> Result<Vec<String>> {
-        let mut files =
-            if self.is_primary_only { list_backlog(&self.wal_dir())? } else { Vec::new() };
-        let last_foreign = format!("{:08X}", self.last_foreign_timeline);
+        if self.is_primary_only { self.list_own_backlog() } else { Ok(Vec::new()) }
+    }
+
+    fn list_own_backlog(&self) -> Result<Vec<String>> {
+        let is_foreign = |file: &str| {
+            let timeline = file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
+            timeline <= Some(self.last_foreign_timeline) || timeline == self.excluded_timeline
+        };
+        let mut files = list_backlog(&self.wal_dir())?;
         // A promotion leaves its parent's last segment as a partial one.
-        files.retain(|file| file.get(..8) > Some(&last_foreign) || file.contains('.'));
+        files.retain(|file| !is_foreign(file) || file.contains('.'));
         Ok(files)
     }
 

@@ -5,6 +5,7 @@
 pub mod access_fault;
 mod admission;
 pub mod archive;
+mod blocking_backends;
 mod check;
 mod closed;
 pub mod conf_errors;
@@ -180,7 +181,7 @@ impl Driver for Postgresql {
     }
 
     fn is_listener_blocked(&self) -> bool {
-        self.server.is_postmaster_blocked()
+        self.status_reader.is_listener_blocked(&self.server)
     }
 
     async fn check(&self) -> Result<Vec<String>> {
@@ -225,7 +226,8 @@ impl Driver for Postgresql {
     }
 
     async fn detach(&self) -> Result<DetachOutcome> {
-        self.detach_upstream().await.map(|()| DetachOutcome::Detached)
+        self.server.stop_if_hung_during(self.detach_upstream()).await?;
+        Ok(DetachOutcome::Detached)
     }
 
     async fn prepare(&self, deadline: Instant) -> Result<()> {
@@ -331,8 +333,9 @@ impl Driver for Postgresql {
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         let remote = RemoteServer::new(&source.address);
+        let (_, timeline) = remote.identify(&self.server).await?;
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.save_backlog().await }.await;
+        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
         let saved = rejoin::seed(&self.server, &remote, self, &self.params.config_file).await?;
         self.start_after_rejoin(source).await;
         Ok(saved)

@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use tierce_driver_api::{Context as _, Result, ensure};
+use tierce_driver_api::tools::wait_until;
+use tierce_driver_api::{Context as _, Error, Result, ensure};
 use tierce_ticket::data::{
     CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
 };
@@ -14,6 +15,7 @@ use tierce_ticket::ids::CopyName;
 
 use crate::access_fault::{AccessFault, has_lost_shared_memory};
 use crate::admission::AdmissionProbe;
+use crate::blocking_backends::{end_lock_holder, kill_orphans};
 use crate::control::PostmasterStatus;
 use crate::log_origin::{OriginCheck, ShutdownCheckpoint};
 use crate::lsn::{Lsn, WalLayout};
@@ -21,9 +23,11 @@ use crate::maintenance_db::MaintenanceDb;
 use crate::rejoin;
 use crate::remote::RemoteServer;
 use crate::server::{LocalServer, available_bytes};
-use crate::session::{ConnectionRefused, Session, SessionKind};
+use crate::session::{ConnectionRefused, LockTableFull, Session, SessionKind};
 use crate::synchronous::parse_names;
 use crate::wal_damage::{DamageTracker, FinalLog};
+
+const LOCK_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The result of `status.sql`. Offsets count bytes of the log.
 #[derive(Clone, Debug, Deserialize)]
@@ -220,6 +224,11 @@ impl StatusReader {
         reuse_or_connect(&self.wal_sender, connect).await?.timeline().await
     }
 
+    /// Returns true if new clients get no answer, although open sessions may work.
+    pub fn is_listener_blocked(&self, server: &LocalServer) -> bool {
+        server.is_postmaster_blocked() || self.admission.borrow().is_unanswered(Instant::now())
+    }
+
     /// For a standby that reaches its upstream, but gets no log.
     pub fn recheck_log_origin(&self) {
         self.origin.invalidate();
@@ -255,14 +264,25 @@ impl StatusReader {
             self.wal_sender.take();
         }
         let mut result = self.query(server).await;
+        let mut ended_pid = None;
+        if result.as_ref().is_err_and(Error::is::<LockTableFull>) {
+            ended_pid = Box::pin(self.free_lock_table(server)).await;
+        }
         if result.as_ref().is_err_and(|error| !error.is::<ConnectionRefused>()) {
             // The server may have ended the kept session.
             result = self.query(server).await;
+        }
+        if result.is_err() {
+            kill_orphans(server).await?;
         }
         match result {
             Ok((status, timeline)) => {
                 let mut observation = status.to_observation(timeline, other_copies);
                 observation.upstream = observation.position.and_then(|_| upstream(&status));
+                if let Some(pid) = ended_pid {
+                    let text = format!("Tierce has ended process {pid}; it filled the lock table");
+                    observation.problem = Some(text);
+                }
                 if observation.role == CopyRole::Standby {
                     let check = self.origin.classify(server, &status, timeline, peers);
                     observation.log_origin = Box::pin(check).await?;
@@ -307,6 +327,11 @@ impl StatusReader {
                 AccessFault::DeletedSharedMemory.annotate(&mut observation);
                 Ok(observation)
             }
+            Err(error) if error.is::<LockTableFull>() => Ok(StoreObservation {
+                health: StoreHealth::Busy,
+                problem: Some(error.to_string()),
+                ..with_role(CopyRole::Unknown)
+            }),
             Err(error) if error.is::<ConnectionRefused>() => {
                 Ok(classify_refusal(server.lock_file().map(|lock| lock.status)))
             }
@@ -315,6 +340,18 @@ impl StatusReader {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the process that it has ended. A statement that fills the table usually fails by
+    /// itself, and releases its locks.
+    async fn free_lock_table(&self, server: &LocalServer) -> Option<i32> {
+        let session = self.session(server).await.ok()?;
+        let has_room = async || Ok(session.query_status().await.is_ok());
+        if wait_until(LOCK_RELEASE_TIMEOUT, &has_room).await.ok()? {
+            return None;
+        }
+        let pid = end_lock_holder(server, &session).await.ok()?;
+        wait_until(LOCK_RELEASE_TIMEOUT, has_room).await.ok().and(Some(pid))
     }
 
     async fn query(&self, server: &LocalServer) -> Result<(ServerStatus, u32)> {

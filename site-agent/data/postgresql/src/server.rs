@@ -4,6 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::str::FromStr;
 
 use tierce_driver_api::tools::{Account, blocking, run, sibling, write_file};
 use tierce_driver_api::{Context as _, HelperClient, Profile, Result, StoreSpec};
@@ -114,11 +115,10 @@ impl LocalServer {
 
     /// Returns true if the postmaster shuts down, is stopped by a signal, or waits for a disk. A
     /// login would tell that too, but it starts a process.
-    pub fn is_postmaster_blocked(&self) -> bool {
+    pub(crate) fn is_postmaster_blocked(&self) -> bool {
         self.lock_file().is_some_and(|lock| {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", lock.pid)).unwrap_or_default();
-            stat.rsplit_once(") ").is_some_and(|(_, fields)| {
-                lock.status == PostmasterStatus::Stopping || fields.starts_with(['T', 't', 'D'])
+            read_process_field(lock.pid, "State:").is_some_and(|state| {
+                lock.status == PostmasterStatus::Stopping || matches!(state, 'T' | 't' | 'D')
             })
         })
     }
@@ -217,6 +217,13 @@ impl LocalServer {
         }
         Ok(())
     }
+}
+
+/// Returns the first word after `label` in `/proc/PID/status`, as proc_pid_status(5) defines it.
+pub(crate) fn read_process_field<T: FromStr>(pid: i32, label: &str) -> Option<T> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let value = status.lines().find_map(|line| line.strip_prefix(label))?;
+    value.split_whitespace().next()?.parse().ok()
 }
 
 pub(crate) fn placeholder_history(parent: u32) -> String {

@@ -32,6 +32,7 @@ const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=0 
 const SUPERUSER_OPTIONS: &str = "-c log_statement=none -c log_duration=off \
     -c log_min_duration_statement=-1 -c log_replication_commands=off";
 
+const LOCK_LIMIT: &str = "max_locks_per_transaction";
 const NO_LOCK_FILE: &str = "PostgreSQL has no postmaster.pid";
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,6 +84,10 @@ pub(crate) struct DatabaseUnavailable(String);
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct MissingFile(String);
+
+#[derive(Debug, thiserror::Error)]
+#[error("its lock table is full; end the session with most locks, or raise {LOCK_LIMIT}")]
+pub(crate) struct LockTableFull;
 
 /// Each kind counts against a limit of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -339,6 +344,13 @@ fn classify_login_error(error: tokio_postgres::Error, user: &str) -> Error {
 
 fn describe(error: tokio_postgres::Error) -> Error {
     match error.as_db_error() {
+        // Other shortages have the same code, and the message depends on the language.
+        Some(error)
+            if *error.code() == SqlState::OUT_OF_MEMORY
+                && error.hint().is_some_and(|hint| hint.contains(LOCK_LIMIT)) =>
+        {
+            LockTableFull.into()
+        }
         Some(error) => anyhow!("{}", error.message()),
         None => error.into(),
     }

@@ -26,6 +26,7 @@ const RECOVERY_WAIT: Duration = Duration::from_secs(2);
 const UNIT_START_TIME: Duration = Duration::from_secs(5);
 const UPTIME_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_LOG_BYTES: u64 = 1 << 20;
+const RESET_LOG_ERROR: &str = "its log is reset; see \"After pg_resetwal\" in data-maintenance.md";
 
 /// The files in which the server may log, each with its length at some moment.
 #[derive(Debug)]
@@ -40,7 +41,11 @@ impl LogCursor {
             file.take(MAX_LOG_BYTES).read_to_end(&mut bytes).ok()?;
             find_fatal_error(&String::from_utf8_lossy(&bytes)).map(str::to_owned)
         };
-        self.0.iter().find_map(read_error).unwrap_or_else(|| "see the log of PostgreSQL".to_owned())
+        match self.0.iter().find_map(read_error) {
+            // A standby refuses such a log, and the way out needs an operator's decision.
+            Some(error) if error.contains("wal_level=minimal") => RESET_LOG_ERROR.to_owned(),
+            error => error.unwrap_or_else(|| "see the log of PostgreSQL".to_owned()),
+        }
     }
 }
 

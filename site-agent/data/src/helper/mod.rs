@@ -7,7 +7,7 @@ mod processes;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, to_value};
 use tierce_containment::{has_listener, shut_down_connections};
 use tierce_driver_api::Profile;
@@ -89,6 +89,10 @@ impl Helper {
                 let pids = ServerMatcher::new(self, &self.profile.directory).find_all()?;
                 let lacks_listener = |pid: &i32| matches!(has_listener(*pid), Ok(false));
                 to_value(!pids.is_empty() && pids.iter().all(lacks_listener))?
+            }
+            HelperRequest::VerifyRestartBarrier => {
+                let barrier = self.profile.restart_barrier.context("it has no restart barrier")?;
+                barrier.verify(&self.profile.directory).map(|()| Value::Null)?
             }
             HelperRequest::DisconnectClients { max_count } => {
                 for pid in ServerMatcher::new(self, &self.profile.directory).find_in_directory()? {

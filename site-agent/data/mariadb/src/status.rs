@@ -39,6 +39,13 @@ impl Columns {
         self.all(name).first().map_or("", String::as_str)
     }
 
+    /// Returns the first line of the applier's error, or else of the receiver's. It omits the
+    /// failed statement, whose passwords and rows must stay out of the ledger.
+    pub(crate) fn replication_error(&self) -> Option<&str> {
+        let errors = ["Last_SQL_Error", "Last_IO_Error"].map(|name| self.text(name));
+        errors.iter().find_map(|text| text.lines().next()?.split(". Query: ").next())
+    }
+
     pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<T> {
         self.text(name).parse().ok().with_context(|| format!("the server has sent no valid {name}"))
     }
@@ -260,13 +267,12 @@ pub(crate) struct ReplicationSource {
     pub is_rejected: bool,
     /// The reason is that the primary no longer has that part.
     needs_purged_log: bool,
-    /// The first line of the applier's error, or else of the receiver's.
+    /// Empty if neither the applier nor the receiver has failed.
     pub error: String,
 }
 
 impl ReplicationSource {
     fn parse(columns: &Columns) -> Result<Self> {
-        let errors = ["Last_SQL_Error", "Last_IO_Error"].map(|name| columns.text(name));
         let is_applying = columns.text("Slave_SQL_Running") == "Yes";
         let is_receiving = columns.text("Slave_IO_Running") == "Yes"
             && columns.text("Rpl_semi_sync_slave_status") == "ON";
@@ -283,8 +289,9 @@ impl ReplicationSource {
             is_delayed: !matches!(columns.text("SQL_Delay"), "" | "0"),
             received: GtidPosition::parse(columns.text("Gtid_IO_Pos"))?,
             is_rejected,
-            needs_purged_log: is_rejected && errors[1].contains("Could not find GTID state"),
-            error: errors.iter().find_map(|text| text.lines().next()).unwrap_or("").to_owned(),
+            needs_purged_log: is_rejected
+                && columns.text("Last_IO_Error").contains("Could not find GTID state"),
+            error: columns.replication_error().unwrap_or("").to_owned(),
         })
     }
 }

@@ -199,6 +199,12 @@ fn applier_starts_alone_only_beside_a_healthy_receiver() {
 }
 
 #[test]
+fn replication_error_omits_the_statement() {
+    let columns = parse_columns("Last_SQL_Error=Error 'x' on query. Query: 'password('secret')'");
+    assert_eq!(columns.replication_error(), Some("Error 'x' on query"));
+}
+
+#[test]
 fn observation_shows_load_duplicates_and_the_received_log() {
     assert_eq!(observe("Threads_connected=9").unwrap().health, StoreHealth::Busy);
     assert_eq!(observe("Host=rome|rome").unwrap().duplicate_replicas.len(), 1);

@@ -68,15 +68,14 @@ async fn replicate_until(
     let start = format!("start slave until master_gtid_pos = '{}'", target.encode());
     session.run(&[&format!("change master to {source_options}"), &start]).await?;
     let mut status = Columns::default();
-    let errors = ["Last_SQL_Error", "Last_IO_Error"];
     let has_ended = async || {
         status = session.run(&["show slave status"]).await?;
         Ok(status.text("Slave_SQL_Running") != "Yes"
-            || errors.iter().any(|name| !status.text(name).is_empty())
+            || status.replication_error().is_some()
             || has_arrived(session).await?)
     };
     wait_until(Duration::MAX, has_ended).await?;
-    let error = errors.iter().find_map(|name| status.text(name).lines().next());
+    let error = status.replication_error();
     ensure!(
         has_arrived(session).await?,
         "the new copy cannot replicate: {}",

@@ -191,8 +191,7 @@ impl Valkey {
         );
         let files = ConfigFiles::read(&self.settings).await?;
         files.ensure_no_renamed_command()?;
-        let aof_warning =
-            (lacks_aof && files.enables_aof()).then(|| PENDING_AOF_WARNING.to_owned());
+        let aof_warning = (lacks_aof && files.enables_aof).then(|| PENDING_AOF_WARNING.to_owned());
         Ok(aof_warning.or(files.disabled_line_warning()))
     }
 

@@ -287,7 +287,7 @@ impl Valkey {
             "it would lose its offset, because it has an AOF; restart it while it follows a primary"
         );
         ensure!(
-            status.has_aof || !ConfigFiles::read(&self.settings).await?.enables_aof(),
+            status.has_aof || !ConfigFiles::read(&self.settings).await?.enables_aof,
             PENDING_AOF_WARNING
         );
         // After a full copy, the server refuses to shut down until it has written its first AOF.

@@ -51,8 +51,9 @@ pub trait Driver {
     /// Reads the store's state. An error means "unknown". A server that refuses the driver is busy,
     /// which is not an error (O1). The worker detects a stuck store.
     ///
-    /// It runs alongside other actions. It may change the server only to restore the wait for a
-    /// standby that `synchronize` has set, and it must then report the state before that repair.
+    /// It runs alongside other actions. It may end a process that blocks the observation or each
+    /// start. It may also restore the wait for a standby that `synchronize` has set, and must then
+    /// report the state before that repair. It makes no other change.
     async fn observe(&self) -> Result<StoreObservation>;
 
     /// Returns true if the server runs but cannot admit a client, although a kept connection may

@@ -39,7 +39,7 @@ pub(crate) async fn kill_orphans(server: &LocalServer) -> Result<()> {
     Ok(())
 }
 
-/// Ends a reader that holds about half of a standby's lock table or more, and returns its pid. The
+/// Ends a reader that holds a large part of a standby's lock table, and returns its pid. The
 /// copy could otherwise neither report its position nor take over. Fails without such a reader.
 pub(crate) async fn end_lock_holder(server: &LocalServer, session: &Session) -> Result<i32> {
     let pid = session.value(LARGEST_LOCK_HOLDER).await?;

@@ -6,12 +6,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{Context as _, Error, Result, ensure};
 use tierce_ticket::data::{
     CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
 };
 use tierce_ticket::ids::CopyName;
+use tokio::time::sleep;
 
 use crate::access_fault::{AccessFault, has_lost_shared_memory};
 use crate::admission::AdmissionProbe;
@@ -27,7 +27,7 @@ use crate::session::{ConnectionRefused, LockTableFull, Session, SessionKind};
 use crate::synchronous::parse_names;
 use crate::wal_damage::{DamageTracker, FinalLog};
 
-const LOCK_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_RELEASE_DELAY: Duration = Duration::from_millis(500);
 
 /// The result of `status.sql`. Offsets count bytes of the log.
 #[derive(Clone, Debug, Deserialize)]
@@ -333,6 +333,10 @@ impl StatusReader {
                 ..with_role(CopyRole::Unknown)
             }),
             Err(error) if error.is::<ConnectionRefused>() => {
+                // A login that times out does not tell a slow server from a silent one.
+                if let Some(lock) = server.lock_file() {
+                    self.admission.borrow_mut().poll(lock, Instant::now());
+                }
                 Ok(classify_refusal(server.lock_file().map(|lock| lock.status)))
             }
             Err(_) if server.lock_file().is_none() && server.is_marked_standby() => {
@@ -346,12 +350,11 @@ impl StatusReader {
     /// itself, and releases its locks.
     async fn free_lock_table(&self, server: &LocalServer) -> Option<i32> {
         let session = self.session(server).await.ok()?;
-        let has_room = async || Ok(session.query_status().await.is_ok());
-        if wait_until(LOCK_RELEASE_TIMEOUT, &has_room).await.ok()? {
-            return None;
-        }
+        sleep(LOCK_RELEASE_DELAY).await;
+        session.query_status().await.err()?;
         let pid = end_lock_holder(server, &session).await.ok()?;
-        wait_until(LOCK_RELEASE_TIMEOUT, has_room).await.ok().and(Some(pid))
+        sleep(LOCK_RELEASE_DELAY).await;
+        Some(pid)
     }
 
     async fn query(&self, server: &LocalServer) -> Result<(ServerStatus, u32)> {

@@ -126,6 +126,7 @@ pub(crate) fn own_log_does_not_hide_a_restore() {
         sim.inject([Fault::Start(site)]);
         sim.run_for_ms(15_000);
         assert_eq!(sim.stats.promotions, 0);
+        // The simulated agent does not hand a ticket over when its start fails.
         sim.inject([Fault::PowerOff(site), Fault::Start(1 - site)]);
         sim.run_until_write_acked();
     }

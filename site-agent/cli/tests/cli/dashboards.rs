@@ -421,6 +421,8 @@ fn top_updates_handles_keys_and_restores_terminal() {
     terminal.press_keys(&["Enter"]);
     terminal.wait_for_text(&["blip budget", "because"]);
     terminal.press_keys(&["Escape"]);
+    // If both keys arrive together, they read as Alt+5.
+    terminal.wait_for_text(&["TICKET"]);
     terminal.press_keys(&["5"]);
     terminal.wait_for_text(&["[log]", "web granted to rome"]);
     terminal.press_keys(&["q"]);

@@ -129,6 +129,8 @@ pub const PROGRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A position that a voter has not confirmed after this time goes into the ledger (D9).
 pub const PROGRESS_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(900);
 pub const MAX_SYSTEM_ID_BYTES: usize = 64;
+/// How many messages one observation of a store may add to the agent's log.
+pub const MAX_STORE_NOTICES: usize = 64;
 /// One `Op::Data` counts as this many operations in the limits above, because it takes that much
 /// more memory than other operations.
 pub const DATA_OP_WEIGHT: usize = 8;

@@ -360,8 +360,8 @@ pub struct DataConfig {
     pub start_timeout: Option<Span>,
     /// How long a planned demotion may take while the site renews its lease. Default: 20s.
     pub stop_timeout: Option<Span>,
-    /// How long a small write to the store's storage may hang before the ticket moves. Only the
-    /// shipped drivers take this key. Default: 20s.
+    /// How long a small write to the store's storage may hang, or its server may be silent, before
+    /// the ticket moves. Only the shipped drivers take this key. Default: 20s.
     pub stuck_timeout: Option<Span>,
     /// The parameters of the driver. `user` names its Unix user.
     #[serde(default)]

@@ -499,7 +499,7 @@ fn describe_data_event(event: &DataEvent) -> Option<String> {
         DataEvent::NameDisputed { copy } => {
             format!("another server may use the name of the standby at {copy}")
         }
-        DataEvent::Stuck { copy } => format!("the storage of the copy at {copy} is stuck"),
+        DataEvent::Stuck { copy } => format!("the copy at {copy} is stuck"),
         DataEvent::Rejoined { copy, note } => format!("the copy at {copy} was {note}"),
         DataEvent::SourceChosen { site, replaces_database: false } => {
             format!("an operator chooses the copy at {site} as the first primary")

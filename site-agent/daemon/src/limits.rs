@@ -235,3 +235,6 @@ pub const MAX_DIFFERENCE_WARNINGS: usize = 8;
 
 /// The time for a standby's clean shutdown and its start, when an operator restarts it.
 pub(crate) const STANDBY_RESTART_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// How long status shows why such a restart has failed, so that the waiting command can read it.
+pub(crate) const RESTART_ERROR_HOLD_TIME: Duration = Duration::from_secs(5);

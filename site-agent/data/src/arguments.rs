@@ -17,6 +17,7 @@ pub(crate) fn parse_request(driver: &str, arguments: &[&str]) -> Result<Request>
         ["check"] => Action::Check,
         ["reconcile"] => Action::Reconcile,
         ["release-log"] => Action::ReleaseLog,
+        ["check-promotion"] => Action::CheckPromotion,
         ["start"] => Action::Start,
         ["restart"] => Action::Restart,
         ["follow", copy] => Action::Follow(peer(copy)?),

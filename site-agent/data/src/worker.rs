@@ -25,6 +25,9 @@ const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 const STUCK_DEMOTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A write limit or a failing `synchronize` cancels the lower priorities at each poll.
 const MAX_RETRIES: u32 = 2;
+/// Without it, status would advise to repair the disk.
+const SILENT_SERVER_PROBLEM: &str =
+    "its disk works, but its server does not answer; it may be frozen, or wait for its logger";
 
 /// An action cancels those of a lower priority, and waits for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,7 +136,12 @@ impl Worker {
         let priority = match request.action {
             Action::Observe => {
                 let time_limit = BUSY_AFTER.min(request.remaining_time() / 2);
-                return Ok(Response::Observation(Box::new(self.observe(time_limit).await?)));
+                let mut observation = Box::new(self.observe(time_limit).await?);
+                // Only the copy's task sets this flag. A monitor may run outside of the agent.
+                if request.may_replace_observer {
+                    observation.notices = self.driver.take_notices();
+                }
+                return Ok(Response::Observation(observation));
             }
             Action::Synchronize(_) if self.driver.synchronizes_concurrently() => {
                 return self.dispatch(request, deadline).await;
@@ -143,7 +151,7 @@ impl Worker {
             {
                 Priority::StandbyRemoval
             }
-            Action::Reconcile | Action::ReleaseLog => Priority::Background,
+            Action::Reconcile | Action::ReleaseLog | Action::CheckPromotion => Priority::Background,
             Action::Prepare => Priority::Preparation,
             Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
             Action::Demote(Urgency::Emergency) => Priority::EmergencyDemotion,
@@ -195,6 +203,7 @@ impl Worker {
             Action::Snapshot(target) => return driver.snapshot(target).await.map(Response::Paths),
             Action::Reconcile => driver.reconcile().await?,
             Action::ReleaseLog => driver.release_log().await?,
+            Action::CheckPromotion => driver.check_promotion().await,
             Action::Start => driver.start().await?,
             Action::Restart => driver.restart().await?,
             Action::Follow(upstream) => driver.follow(upstream).await?,
@@ -288,10 +297,11 @@ impl Worker {
         self.storage.borrow_mut().start_if_due(&self.profile, health == StoreHealth::Down);
         let mut observation =
             if health == StoreHealth::Stuck { result.unwrap_or_default() } else { result? };
-        // A store without a server has no log that would name the cause.
-        if self.profile.process_names.is_empty()
-            && self.storage.borrow_mut().stall_time() >= self.spec.stuck_timeout
-        {
+        let (stall_time, limit) = (self.storage.borrow_mut().stall_time(), self.spec.stuck_timeout);
+        if self.silence() >= limit && stall_time < limit / 4 {
+            observation.problem.get_or_insert_with(|| SILENT_SERVER_PROBLEM.to_owned());
+        } else if self.profile.process_names.is_empty() && stall_time >= limit {
+            // A store without a server has no log that would name the cause.
             let directory = self.profile.directory.display();
             observation.problem = Some(format!("the file system of {directory} is full or hangs"));
         }

@@ -24,7 +24,11 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "valkey-accidents",
     "patroni-accidents",
     "patroni-backups",
+    "patroni-lost-disk",
+    "patroni-settings",
     "postgresql-hidden-faults",
+    "postgresql-logins",
+    "postgresql-pause",
     "stalled-disks",
     "unit-lifecycle",
     "unit-nodes",
@@ -61,6 +65,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
 
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
 const PACEMAKER_PAGE: &str = "tests/machines/pages/pacemaker.md";
+const POSTGRESQL_PAGE: &str = "tests/machines/pages/postgresql-before.md";
 
 /// Each scenario's name and Markdown files. Slow scenarios come first, so that parallel jobs finish
 /// at about the same time.
@@ -115,7 +120,14 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("partial-site-stop", &["tests/machines/pages/partial-site-stop.md"]),
     ("patroni-accidents", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-accidents.md"]),
     ("patroni-backups", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-backups.md"]),
-    ("postgresql-hidden-faults", &["tests/machines/pages/postgresql-hidden-faults.md"]),
+    ("patroni-settings", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-settings.md"]),
+    ("patroni-lost-disk", &["docs/how-to/patroni.md", "tests/machines/pages/patroni-lost-disk.md"]),
+    (
+        "postgresql-hidden-faults",
+        &[POSTGRESQL_PAGE, "tests/machines/pages/postgresql-hidden-faults.md"],
+    ),
+    ("postgresql-logins", &[POSTGRESQL_PAGE, "tests/machines/pages/postgresql-logins.md"]),
+    ("postgresql-pause", &[POSTGRESQL_PAGE, "tests/machines/pages/postgresql-pause.md"]),
     ("postgresql-accidents", &["tests/machines/pages/postgresql-accidents.md"]),
     ("postgresql-savepoints", &["tests/machines/pages/postgresql-savepoints.md"]),
     (

@@ -234,7 +234,11 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "mariadb-feed",
                 "patroni-accidents",
                 "patroni-backups",
+                "patroni-lost-disk",
+                "patroni-settings",
                 "postgresql-hidden-faults",
+                "postgresql-logins",
+                "postgresql-pause",
             ],
         )
     })

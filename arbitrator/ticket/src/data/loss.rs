@@ -88,7 +88,7 @@ pub enum PromotionBlocker {
     Paused,
     #[error("the primary's copy is paused, so it would not hand its last writes over")]
     PrimaryPaused,
-    #[error("the storage of its copy finishes no writes")]
+    #[error("the storage or the server of its copy finishes no writes")]
     Stuck,
     #[error(
         "its copy may be an old backup: no voter remembers its position, and no other copy \

@@ -18,7 +18,7 @@ crate::keywords! {
         Serving = "serving",
         /// The server is alive, but refuses clients or answers late.
         Busy = "busy",
-        /// A small durable write to the store's own storage does not finish (O2).
+        /// A small durable write to its storage does not finish, or its server is silent (O2).
         Stuck = "stuck",
         /// No server runs.
         Down = "down",
@@ -174,6 +174,8 @@ pub struct StoreObservation {
     /// A fault that needs an operator although the store is running.
     pub problem: Option<String>,
     pub warnings: StoreWarnings,
+    /// Changes that the driver has made unasked. The agent logs them, and the ledger gets none.
+    pub notices: Vec<String>,
 }
 
 impl StoreObservation {

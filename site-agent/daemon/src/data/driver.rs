@@ -19,7 +19,7 @@ use tierce_executor::Settings;
 use tierce_executor::tag::TicketProcessTag;
 use tierce_ticket::data::{CopyRole, CopyStep, RejoinPolicy, StoreHealth, StoreObservation};
 use tierce_ticket::ids::CopyName;
-use tierce_ticket::limits::MAX_SYSTEM_ID_BYTES;
+use tierce_ticket::limits::{MAX_STORE_NOTICES, MAX_SYSTEM_ID_BYTES};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -27,10 +27,14 @@ use super::promotion::ContainmentKey;
 use super::{CopyError, DriverError};
 use crate::limits::{COPY_POLL_INTERVAL, COPY_TASK_START_POLL_INTERVAL, MAX_PENDING_COPY_REQUESTS};
 use crate::processes::{ProcessOwner, executor_settings};
+use crate::shared::format_truncated_note;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(clippy::unsafe_derive_deserialize, reason = "only `select!` expands to unsafe code")]
 pub(crate) struct DataDriver {
+    /// Only for the log of the copy's task.
+    #[serde(skip)]
+    ticket: String,
     pub(super) store: StoreSpec,
     pub(super) env: BTreeMap<String, String>,
     /// A script and a trial have no observer.
@@ -88,6 +92,7 @@ impl DataDriver {
             data.builtin_driver().map(|_| sockets.join(format!("observers/{id:x}")));
         let pause_marker = sockets.join(format!("{id:x}.paused"));
         Self {
+            ticket: ticket.to_owned(),
             store,
             env,
             observer_socket,
@@ -107,6 +112,16 @@ impl DataDriver {
 
     pub(crate) fn set_primary_paused(&self, is_paused: bool) {
         set_marker(&self.pause_marker, is_paused);
+    }
+
+    /// Exists once a monitor has found a paused primary running as a standby.
+    fn restart_marker(&self) -> PathBuf {
+        self.pause_marker.with_extension("restarted")
+    }
+
+    /// Returns true once after a paused primary has come back as a standby, as by a manual start.
+    pub(crate) fn take_restart_marker(&self) -> bool {
+        std::fs::remove_file(self.restart_marker()).is_ok()
     }
 
     pub(crate) fn set_last_good_copy(&self, is_last: bool) {
@@ -168,6 +183,13 @@ impl DataDriver {
         self.call(action, time_limit).await.map(drop)
     }
 
+    /// The next observation has the result. A script has no such action.
+    pub(crate) async fn check_promotion(&self, time_limit: Duration) {
+        if !self.is_script() {
+            let _ = self.call(Action::CheckPromotion, time_limit).await;
+        }
+    }
+
     /// Makes this copy the leader of a store that holds its own elections. The copy is not
     /// promoted.
     pub(crate) async fn elect_as_leader(&self, time_limit: Duration) -> Result<(), DriverError> {
@@ -190,6 +212,11 @@ impl DataDriver {
         let request = self.request(Action::Observe, time_limit);
         validate_observation(self.send(&Request { may_replace_observer: true, ..request }).await?)
             .inspect(|observation| {
+                for notice in observation.notices.iter().take(MAX_STORE_NOTICES) {
+                    let notice =
+                        format_truncated_note("", &notice.replace(char::is_control, " "), "");
+                    tracing::warn!(ticket = %self.ticket, "the data driver has {notice}");
+                }
                 if observation.role == CopyRole::Primary {
                     self.record_primary_time();
                 }
@@ -224,7 +251,10 @@ impl DataDriver {
         if self.pause_marker.exists() {
             // The operator may have stopped the server. Once it runs again, it needs a promotion.
             let observation = self.observe_store(time_limit / 2).await.ok();
-            return Ok(observation.filter(|found| found.position.is_some()).unwrap_or_default());
+            let observation = observation.filter(|found| found.position.is_some());
+            let observation = observation.unwrap_or_default();
+            set_marker(&self.restart_marker(), observation.role == CopyRole::Standby);
+            return Ok(observation);
         }
         let retry_until = Instant::now() + time_limit / 4;
         let observation = loop {

@@ -56,7 +56,7 @@ pub(crate) enum CopyError {
     NotReady(Duration),
     #[error("the copy has no data")]
     CopyEmpty,
-    #[error("the storage of the copy is full, or finishes no writes")]
+    #[error("the storage or the server of the copy finishes no writes")]
     CopyStuck,
     #[error("its server has ended without a demotion, so nobody knows which writes it has")]
     HistoryLost,
@@ -76,6 +76,9 @@ pub(crate) enum CopyError {
 
 /// Marks a failed start in the ledger that `CopyError::into_start_failure` calls temporary.
 pub(crate) const COPY_UNFIT_PREFIX: &str = "the copy was not fit: ";
+
+/// Ends the reason of a promotion that has used up its time, and may only have been slow.
+pub(crate) const PROMOTION_TIMEOUT_SUFFIX: &str = "; a retry doubles the start-timeout";
 
 impl CopyError {
     /// Describes why a promotion has not begun. The cause is temporary if it is surely gone once

@@ -16,4 +16,4 @@ mod restart;
 mod script;
 mod transport;
 
-pub(crate) use error::{COPY_UNFIT_PREFIX, CopyError, DriverError};
+pub(crate) use error::{COPY_UNFIT_PREFIX, CopyError, DriverError, PROMOTION_TIMEOUT_SUFFIX};

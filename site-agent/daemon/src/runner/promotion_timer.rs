@@ -9,6 +9,7 @@ use tierce_cluster::promotion_timeout::extend_timeout;
 use tierce_enforcement::runner::ResourceActionResult;
 use tokio::time::Instant;
 
+use crate::data::PROMOTION_TIMEOUT_SUFFIX;
 use crate::format::format_duration;
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl PromotionTimer {
             ResourceActionResult::Ok => self.timeout_count = 0,
             ResourceActionResult::Failed { reason, is_fatal } if started_at.elapsed() >= limit => {
                 self.timeout_count = self.timeout_count.saturating_add(1);
-                reason.push_str("; a retry doubles the start-timeout");
+                reason.push_str(PROMOTION_TIMEOUT_SUFFIX);
                 *is_fatal = true;
             }
             _ => {}

@@ -23,6 +23,7 @@ use tierce_ticket::report::{Fault, TicketRecord};
 use super::AgentSnapshot;
 use super::status::no_majority_remedy;
 use crate::capabilities;
+use crate::data::PROMOTION_TIMEOUT_SUFFIX;
 use crate::endpoint_report::{find_address_conflicts, unsafe_standby_route_finding};
 use crate::health::is_site_fit;
 use crate::runner::RunPhase;
@@ -378,7 +379,13 @@ impl AgentSnapshot {
                 (Critical, format!("{name} does not stop at {site}: {reason}"), remedy)
             }
             Cause::StartFailed => {
-                let resume = || remedy!("repair it, then: {}", Tierce::TicketsResume(&name));
+                let resume = || {
+                    if reason.contains(PROMOTION_TIMEOUT_SUFFIX) {
+                        remedy!("if its server still applies its log, wait; otherwise {repair}")
+                    } else {
+                        remedy!("repair it, then: {}", Tierce::TicketsResume(&name))
+                    }
+                };
                 let remedy =
                     move_or(self.unpromotable_holder_remedy(ticket, site).unwrap_or_else(resume));
                 (Critical, format!("{name} does not start at {site}: {reason}"), remedy)

@@ -7,6 +7,7 @@
 
 pub mod background_scan;
 pub mod helper;
+mod notices;
 mod profile;
 pub mod tools;
 
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 pub use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 pub use async_trait::async_trait;
 pub use helper::HelperClient;
+pub use notices::NoticeQueue;
 pub use profile::{Profile, RestartBarrier, ServiceUnit};
 pub use tierce_driver_protocol::{DetachOutcome, Peer, SavedData, StoreSpec, Urgency, setup};
 use tierce_ticket::data::{StandbyName, StoreObservation};
@@ -62,6 +64,11 @@ pub trait Driver {
         false
     }
 
+    /// Returns the changes that the driver has made unasked since the last call, for the log.
+    fn take_notices(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Lists what cannot work in this set-up. Changes nothing, and accepts a stopped store.
     async fn check(&self) -> Result<Vec<String>> {
         Ok(Vec::new())
@@ -76,6 +83,10 @@ pub trait Driver {
     async fn release_log(&self) -> Result<()> {
         Ok(())
     }
+
+    /// Runs a standby's checks that have a side effect, once before a planned move to it (O5). The
+    /// following observations report an obstacle as a `WarningKind::Promotion`.
+    async fn check_promotion(&self) {}
 
     /// Starts the store as a standby.
     async fn start(&self) -> Result<()>;

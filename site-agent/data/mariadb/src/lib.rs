@@ -39,8 +39,8 @@ use tierce_driver_api::background_scan::{BackgroundScan, ScanSchedule};
 use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until, write_file};
 use tierce_driver_api::{
-    Context as _, DetachOutcome, Driver, Error, HelperClient, Peer, Profile, Result, SavedData,
-    ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
+    Context as _, DetachOutcome, Driver, Error, HelperClient, NoticeQueue, Peer, Profile, Result,
+    SavedData, ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
 };
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
@@ -115,6 +115,7 @@ pub struct Mariadb {
     is_filter_marker_pending: Rc<Cell<bool>>,
     /// Held until an applier's start is checked, because a failed session loses its user lock.
     applier_start: Arc<Mutex<()>>,
+    notices: NoticeQueue,
 }
 
 impl Mariadb {
@@ -320,6 +321,7 @@ impl Driver for Mariadb {
             domain_check: Mutex::default(),
             is_filter_marker_pending: Rc::default(),
             applier_start: Arc::default(),
+            notices: NoticeQueue::default(),
         })
     }
 
@@ -342,6 +344,10 @@ impl Driver for Mariadb {
             return Err(error);
         }
         Ok(observation)
+    }
+
+    fn take_notices(&self) -> Vec<String> {
+        self.notices.take()
     }
 
     async fn check(&self) -> Result<Vec<String>> {
@@ -397,7 +403,8 @@ impl Driver for Mariadb {
                 });
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
-            let revocation = Box::pin(read_only_admins::revoke(session, &self.settings.user)).await;
+            let revoke = read_only_admins::revoke(session, &self.settings.user, &self.notices);
+            let revocation = Box::pin(revoke).await;
             self.process.borrow_mut().revocation_error = revocation.err().map(|e| format!("{e:#}"));
             // A failure here must not prevent the repairs below.
             let outcome = primary::end_blocking_seeds(session)

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use tierce_driver_api::{Context as _, Result};
+use tierce_driver_api::{Context as _, NoticeQueue, Result};
 
 use crate::session::{Session, quote};
 
@@ -41,7 +41,11 @@ async fn run_unlogged(session: &mut Session, statement: &str) -> Result<()> {
 }
 
 /// Spares the local `root` and `driver_user`, and each role that the driver may need.
-pub(crate) async fn revoke(session: &mut Session, driver_user: &str) -> Result<()> {
+pub(crate) async fn revoke(
+    session: &mut Session,
+    driver_user: &str,
+    notices: &NoticeQueue,
+) -> Result<()> {
     let query = format!(
         "select user, host, @@read_only is_read_only from {}
         and not (host = '' and (user = 'PUBLIC'
@@ -55,6 +59,9 @@ pub(crate) async fn revoke(session: &mut Session, driver_user: &str) -> Result<(
         let grantee = if is_role { user.clone() } else { format!("{user}@{}", quote(host)) };
         let statement = format!("revoke read_only admin on *.* from {grantee}");
         let revocation = run_unlogged(session, &statement).await;
+        if revocation.is_ok() {
+            notices.push(format!("revoked READ_ONLY ADMIN from {grantee}"));
+        }
         // A session keeps the privileges of its login. At a primary, the demotion ends it.
         if revocation.is_ok() && !is_role && accounts.flag("is_read_only")? {
             let is_exempt = is_local_admin(driver_user);

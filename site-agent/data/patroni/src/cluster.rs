@@ -165,10 +165,12 @@ impl fmt::Display for StandbyMode {
 impl StandbyMode {
     /// Returns the body of `PATCH /config`.
     pub(crate) fn to_patch(&self, current: &DynamicConfig) -> Value {
-        let mut table = json!({ "restore_command": self.to_string() });
+        // The text "0" overrides a delay in Patroni's own file. Patroni would skip the number.
+        let mut table =
+            json!({ "restore_command": self.to_string(), "recovery_min_apply_delay": "0" });
         // In a new table, Patroni would keep a null as a value.
         if current.standby_cluster.is_object() {
-            for key in ["host", "port", "primary_slot_name", "recovery_min_apply_delay"] {
+            for key in ["host", "port", "primary_slot_name"] {
                 table[key] = Value::Null;
             }
         }

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use tierce_driver_api::{Context as _, Result, anyhow};
 
+pub(crate) const BASE_CONFIG_FILE: &str = "postgresql.base.conf";
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PatroniConfig {
@@ -124,7 +126,7 @@ impl PatroniConfig {
     /// Patroni includes this file in `postgresql.conf`, and does not rewrite it.
     pub(crate) fn base_config_file(&self, data_dir: &Path) -> PathBuf {
         let custom = self.postgresql.custom_conf.as_deref();
-        let name = custom.unwrap_or_else(|| Path::new("postgresql.base.conf"));
+        let name = custom.unwrap_or_else(|| Path::new(BASE_CONFIG_FILE));
         self.server_config_file(data_dir).with_file_name(name)
     }
 

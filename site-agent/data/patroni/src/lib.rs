@@ -9,6 +9,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod base_config;
 mod check;
 mod cluster;
 mod config;
@@ -16,12 +17,14 @@ mod directory;
 mod limits;
 mod readiness;
 mod rest;
+mod restart_barrier;
+mod startup;
+mod upstream;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
@@ -29,7 +32,7 @@ use serde_json::{Value, json};
 use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, wait_until};
 use tierce_driver_api::{
-    Context as _, DetachOutcome, Driver, HelperClient, Peer, Profile, RestartBarrier, Result,
+    Context as _, DetachOutcome, Driver, HelperClient, NoticeQueue, Peer, Profile, Result,
     SavedData, StoreSpec, Urgency, async_trait, bail, ensure,
 };
 use tierce_postgresql::archive::{Archive, ArchiveTask};
@@ -37,8 +40,8 @@ use tierce_postgresql::control::{ClusterState, PostmasterStatus};
 use tierce_postgresql::observe::{ServerStatus, StatusReader};
 use tierce_postgresql::remote::RemoteServer;
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
-use tierce_postgresql::session::{Session, quote_literal};
-use tierce_postgresql::{access_fault, fallback, prepare, rejoin, synchronous, tls_key};
+use tierce_postgresql::session::Session;
+use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
 use tierce_ticket::data::{
     CommitWait, CopyRole, StandbyName, StoreHealth, StoreObservation, StoreWarnings, WarningKind,
 };
@@ -52,6 +55,7 @@ use crate::directory::DataDirectory;
 use crate::limits::LimitChange;
 use crate::readiness::{CLOSED_PROBLEM, ReadinessTracker};
 use crate::rest::{REQUEST_TIMEOUT, RestClient};
+use crate::restart_barrier::{BarrierTracker, RESTART_BARRIER};
 
 /// A Patroni that hangs delays each observation by this time.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,9 +69,6 @@ const STREAMING_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-const RESTART_BARRIER: RestartBarrier =
-    RestartBarrier { standby_marker: "standby.signal", control_file: "global/pg_control" };
-
 /// A receiver says "streaming" even before its upstream refuses the request.
 const IS_STREAMING: &str = "exists (select from pg_stat_wal_receiver join pg_stat_activity
     using (pid) where status = 'streaming' and backend_start < now() - interval '0.2 s')";
@@ -80,6 +81,8 @@ pub struct Patroni {
     directory: DataDirectory,
     status_reader: StatusReader,
     archive_task: ArchiveTask,
+    barrier: BarrierTracker,
+    notices: NoticeQueue,
     /// What the last `reconcile` has found.
     warnings: RefCell<StoreWarnings>,
     /// Set while a reset would acknowledge commits without a standby, so that none may count (D6).
@@ -258,33 +261,6 @@ impl Patroni {
         Ok(self.leader().await?.filter(|leader| leader != self.spec.local_copy.as_str()))
     }
 
-    async fn set_mode(&self, mode: &StandbyMode) -> Result<()> {
-        let client = self.rest_client(REQUEST_TIMEOUT)?;
-        client.patch_config(&mode.to_patch(&client.get_with_retries("/config").await?)).await
-    }
-
-    /// Changes nothing if another member leads, and then returns that member.
-    async fn set_mode_unless_led(&self, mode: &StandbyMode) -> Result<Option<String>> {
-        let leader = self.other_leader().await?;
-        if leader.is_none() {
-            self.set_mode(mode).await?;
-        }
-        Ok(leader)
-    }
-
-    /// Returns an SQL condition that holds once the server has the new upstream.
-    async fn set_upstream(&self, upstream: &Peer) -> Result<String> {
-        let mode = StandbyMode::Following(upstream.name.clone(), upstream.address.parse()?);
-        change_file(FileChange::CreateFile(self.following_marker(), 0o600)).await?;
-        // The upstream may be taking the key right now, and must not be told to follow itself.
-        if upstream.name.site() == self.spec.local_copy.site() && self.leader().await?.is_none() {
-            return Ok("true".to_owned());
-        }
-        let leader = self.set_mode_unless_led(&mode).await?;
-        let is_own_leader = leader.as_deref() == Some(upstream.name.as_str());
-        Ok(if is_own_leader { "true".to_owned() } else { mode_condition(&mode) })
-    }
-
     /// A standby's shutdown never ends while another member is connected that has more log. Its
     /// data is shut down by then, but Patroni would keep the leader key for ever.
     async fn hangs_in_shutdown(&self) -> Result<bool> {
@@ -295,74 +271,9 @@ impl Patroni {
             && server.helper.server_pids(&server.directory).await?.contains(&lock.pid))
     }
 
-    /// Such a standby has no promotion pending, because only a detached one gets a permit. The
-    /// marker comes first, so that a primary loses no time to the query.
-    async fn is_still_attached(&self) -> bool {
-        self.following_marker().exists()
-            && !self.permit_file().exists()
-            && self.server().has_only_standby_signal()
-            && self.server_confirms(&format!("pg_is_in_recovery() and not {HAS_NO_UPSTREAM}")).await
-    }
-
-    /// Every promotion begins here, so an unsafe set-up fails before the ledger has a fork.
-    async fn detach_upstream(&self) -> Result<DetachOutcome> {
-        self.cancel_promotion().await?;
-        self.unblock_patroni().await;
-        let mut may_restart = true;
-        loop {
-            let mode = StandbyMode::Detached(UNIX_EPOCH.elapsed()?.as_micros());
-            let is_applied = format!("{} and {HAS_NO_UPSTREAM}", mode_condition(&mode));
-            loop {
-                let other_leader = self.set_mode_unless_led(&mode).await?;
-                change_file(FileChange::Remove(self.following_marker())).await?;
-                if other_leader.is_some() {
-                    return Ok(DetachOutcome::NotElected);
-                }
-                if wait_until(POLL_TIMEOUT, async || Ok(self.server_confirms(&is_applied).await))
-                    .await?
-                {
-                    break;
-                }
-                ensure!(!self.stays_closed().await, "{CLOSED_PROBLEM}");
-            }
-            let session = self.session().await?;
-            session.replay_all().await?;
-            let must_restart = std::mem::take(&mut may_restart)
-                && (self.has_outdated_limit().await?
-                    || access_fault::needs_restart(&self.server(), &session).await?);
-            if !must_restart {
-                break;
-            }
-            let _ = self.restart().await; // the old server is better than no primary
-        }
-        let (_, problem) = self.inspect_cluster(REQUEST_TIMEOUT).await?;
-        match self.file_problems().into_iter().next().or(problem) {
-            Some(problem) => bail!(problem),
-            None => Ok(DetachOutcome::Detached),
-        }
-    }
-
     async fn cancel_promotion(&self) -> Result<()> {
         change_file(FileChange::Remove(self.permit_file())).await?;
         self.server().remove_placeholders().await
-    }
-
-    async fn await_start(&self, timeout: Duration) -> Result<()> {
-        let has_started = wait_until(timeout, async || self.server().is_running().await).await?;
-        if has_started {
-            let marker = self.start_marker();
-            // Only a diagnosis depends on the marker.
-            let _ = blocking(move || Ok(std::fs::write(marker, "")?)).await;
-            return Ok(());
-        }
-        // A slow start is no failure, which would keep the primary off this node for a minute.
-        let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
-        ensure!(
-            matches!(status["state"].as_str(), Some("starting" | "restarting"))
-                || self.server().is_running().await?,
-            "Patroni does not start PostgreSQL; see the log of Patroni"
-        );
-        Ok(())
     }
 
     /// A failed start must not hide where the old copy is. The agent repeats the start.
@@ -371,10 +282,6 @@ impl Patroni {
             let _ = self.await_start(REJOIN_START_TIMEOUT).await;
         }
     }
-}
-
-fn mode_condition(mode: &StandbyMode) -> String {
-    format!("current_setting('restore_command') = {}", quote_literal(&mode.to_string()))
 }
 
 async fn change_file(change: FileChange) -> Result<()> {
@@ -398,6 +305,8 @@ impl Driver for Patroni {
             directory,
             status_reader: StatusReader::default(),
             archive_task: ArchiveTask::default(),
+            barrier: BarrierTracker::default(),
+            notices: NoticeQueue::default(),
             warnings: RefCell::default(),
             fallback_problem: RefCell::default(),
             readiness: RefCell::default(),
@@ -411,6 +320,7 @@ impl Driver for Patroni {
     async fn observe(&self) -> Result<StoreObservation> {
         let (membership, problem, blocker) = self.poll_patroni().await;
         let server = self.server();
+        self.barrier.update(&server.directory, CopyRole::Unknown);
         ensure!(
             server.directory.is_dir() || rejoin::is_unfinished(&server.home),
             "{} does not exist; it must be data_dir of {}",
@@ -429,6 +339,7 @@ impl Driver for Patroni {
             .status_reader
             .observe(&server, others, peers, |status| membership.upstream(&status.restore_command))
             .await?;
+        self.barrier.update(&server.directory, observation.role);
         if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
             && self.stays_closed().await
         {
@@ -459,6 +370,10 @@ impl Driver for Patroni {
 
     fn is_listener_blocked(&self) -> bool {
         self.status_reader.is_listener_blocked(&self.server())
+    }
+
+    fn take_notices(&self) -> Vec<String> {
+        [self.status_reader.take_notices(), self.notices.take()].concat()
     }
 
     async fn check(&self) -> Result<Vec<String>> {
@@ -497,7 +412,11 @@ impl Driver for Patroni {
             self.healthy_at.set(None); // a move relies on the next observation (O5)
             let url = self.find_unhealthy_etcd().await;
             self.readiness.borrow_mut().unhealthy_etcd_url = url;
+            if self.readiness.borrow().write_refusal.is_some() {
+                self.check_promotion().await;
+            }
         }
+        let _ = self.restore_base_config().await; // `server_problems` reports what remains
         let (archive, mut warnings) = (self.archive()?, self.server_problems(&session).await?);
         warnings.extend(archive.warning()?.map(|text| (WarningKind::Archive, text)));
         if let Err(error) = self.reconcile_fallback().await {
@@ -515,6 +434,11 @@ impl Driver for Patroni {
         self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?).await
     }
 
+    /// A Patroni that does not answer keeps the last result, and `observe` reports its silence.
+    async fn check_promotion(&self) {
+        let _ = self.try_config_write().await;
+    }
+
     async fn start(&self) -> Result<()> {
         if !wait_until(SHUTDOWN_GRACE, async || Ok(!self.hangs_in_shutdown().await?)).await? {
             let server = self.server();
@@ -522,6 +446,7 @@ impl Driver for Patroni {
         }
         self.directory.reveal().await?;
         self.cancel_promotion().await?;
+        let _ = self.restore_base_config().await; // the start reports what remains
         if self.server().is_marked_standby() && !self.server().is_running().await? {
             let _ = self.server().forbid_commits().await; // saves `follow` a reload
         }
@@ -629,6 +554,7 @@ impl Driver for Patroni {
             self.config_file().display()
         );
         self.limit_change.take();
+        self.barrier.reset();
         self.archive_task.cancel();
         server.complete_fork_segments().await?;
         server.reserve_timelines(self.status_reader.timeline(&server).await?, timeline).await?;
@@ -667,15 +593,7 @@ impl Driver for Patroni {
         }
         let server = self.server();
         server.demote(remaining()).await?;
-        match RESTART_BARRIER.verify(&server.directory) {
-            Err(error)
-                if error.downcast_ref().map(io::Error::kind)
-                    == Some(ErrorKind::PermissionDenied) =>
-            {
-                server.helper.verify_restart_barrier().await
-            }
-            result => result,
-        }
+        self.barrier.verify(&server).await
     }
 
     async fn synchronize(&self, standbys: &BTreeSet<StandbyName>) -> Result<()> {

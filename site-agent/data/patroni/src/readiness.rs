@@ -2,9 +2,11 @@
 //!
 //! A blocker is only a warning. It refuses a planned move, but a failover is still tried.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde_json::json;
 use tierce_driver_api::Result;
+use tierce_driver_api::tools::wait_until;
 use tierce_postgresql::conf_errors;
 use tierce_postgresql::session::Session;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
@@ -21,6 +23,11 @@ const MAX_ENDED_STARTS: u8 = 2;
 /// A cycle of Patroni that is this late counts as hung.
 const MAX_CYCLE_DELAY: Duration = Duration::from_secs(5);
 
+/// Patroni ignores this key of its dynamic configuration.
+const TRIAL_WRITE_KEY: &str = "tierce_checked_at";
+/// The whole check has a second.
+const TRIAL_WRITE_RETRY_PERIOD: Duration = Duration::from_millis(300);
+
 pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints keeps PostgreSQL \
     from opening; reseed this copy when another one is the primary";
 
@@ -28,6 +35,8 @@ pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints k
 pub(crate) struct ReadinessTracker {
     /// Comes from `reconcile`, because silent hosts would delay each observation.
     pub(crate) unhealthy_etcd_url: Option<String>,
+    /// Why the last trial write to Patroni's configuration has failed.
+    pub(crate) write_refusal: Option<String>,
     is_starting: bool,
     started_at: Option<SystemTime>,
     ended_starts: u8,
@@ -54,7 +63,7 @@ impl ReadinessTracker {
         let url = self.unhealthy_etcd_url.as_ref();
         let etcd =
             url.map(|url| format!("etcd at {url} accepts no writes; see: etcdctl alarm list"));
-        if let Some(blocker) = etcd.or(blocker)
+        if let Some(blocker) = etcd.or(blocker).or_else(|| self.write_refusal.clone())
             && observation.role == CopyRole::Standby
         {
             observation.warnings.insert(WarningKind::Promotion, blocker);
@@ -70,6 +79,7 @@ impl Patroni {
     /// Removes what would keep Patroni from changing a standby's upstream. The change itself
     /// reports whatever remains.
     pub(crate) async fn unblock_patroni(&self) {
+        let _ = self.restore_base_config().await;
         if let Ok(session) = self.session().await {
             conf_errors::repair(&self.server(), &session).await;
             let _ = session.execute(END_SERIALIZABLE_SESSIONS).await;
@@ -96,8 +106,28 @@ impl Patroni {
         self.status_reader.stays_closed(&server, &file).await
     }
 
-    /// Patroni shows nothing of an etcd that only refuses writes. A trial write would make Patroni
-    /// reload, and would fill etcd's history. Silence proves nothing: Patroni may know other hosts.
+    /// A promotion changes the dynamic configuration, and Patroni answers reads from its cache even
+    /// if it may not write. Only a failure is repeated: a write aborts an open `edit-config`.
+    pub(crate) async fn try_config_write(&self) -> Result<()> {
+        let client = self.rest_client(POLL_TIMEOUT)?;
+        let patch = json!({ TRIAL_WRITE_KEY: UNIX_EPOCH.elapsed()?.as_micros().to_string() });
+        let mut status = StatusCode::OK;
+        // Another member's trial causes a conflict too, but only for a moment.
+        let is_accepted = async || {
+            (status, _) = client.exchange(Method::PATCH, "/config", Some(&patch)).await?;
+            Ok(status.is_success())
+        };
+        let is_accepted = wait_until(TRIAL_WRITE_RETRY_PERIOD, is_accepted).await?;
+        self.readiness.borrow_mut().write_refusal = (!is_accepted).then(|| {
+            format!(
+                "Patroni cannot change its configuration ({status}); see: journalctl -u patroni"
+            )
+        });
+        Ok(())
+    }
+
+    /// Patroni shows nothing of an etcd that only refuses writes. Silence proves nothing: Patroni
+    /// may know other hosts.
     pub(crate) async fn find_unhealthy_etcd(&self) -> Option<String> {
         let config = PatroniConfig::load(self.config_file()).ok()?;
         let mut unhealthy = None;

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -43,9 +44,7 @@ pub struct Archive {
     is_primary_only: bool,
     archive_command: Option<String>,
     restore_command: Option<String>,
-    /// The copy has no backlog up to this timeline. A segment that waits there is from a run
-    /// outside of standby mode, and would take the name of the primary's (D10).
-    last_foreign_timeline: u32,
+    backup_timeline: Option<u32>,
     excluded_timeline: Option<u32>,
 }
 
@@ -114,6 +113,15 @@ fn list_backlog(wal_dir: &Path) -> Result<Vec<String>> {
     Ok(files)
 }
 
+/// Only a missing file means that the copy has received no timeline.
+pub(crate) fn read_received_timeline(path: &Path) -> Result<Option<u32>> {
+    let read = || match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => text?.trim().parse().map(Some).context("it must contain a timeline's number"),
+    };
+    read().with_context(|| format!("cannot read {}", path.display()))
+}
+
 fn mark_done(wal_dir: &Path, file: &str) -> Result<()> {
     Ok(rename_durably(&status_file(wal_dir, file, "ready"), &status_file(wal_dir, file, "done"))?)
 }
@@ -122,8 +130,6 @@ fn mark_done(wal_dir: &Path, file: &str) -> Result<()> {
 impl Archive {
     fn new(server: &LocalServer, configuration: &Configuration) -> Self {
         let command = configuration.get("archive_command").filter(|command| !command.is_empty());
-        let received = fs::read_to_string(server.directory.join(RECEIVED_TIMELINE_FILE));
-        let received_timeline = received.ok().and_then(|text| text.parse().ok());
         Self {
             helper: server.helper.clone(),
             data_dir: server.directory.clone(),
@@ -133,14 +139,22 @@ impl Archive {
             is_primary_only: configuration.flag("archive_mode") == Some(true),
             archive_command: command.map(str::to_owned),
             restore_command: None,
-            last_foreign_timeline: received_timeline.max(server.backup_timeline()).unwrap_or(0),
+            backup_timeline: server.backup_timeline(),
             excluded_timeline: None,
         }
     }
 
+    /// The copy has no backlog up to this timeline. A segment that waits there is from a run
+    /// outside of standby mode, and would take the name of the primary's (D10).
+    fn last_foreign_timeline(&self) -> Result<u32> {
+        let received = read_received_timeline(&self.data_dir.join(RECEIVED_TIMELINE_FILE))?;
+        Ok(received.max(self.backup_timeline).unwrap_or(0))
+    }
+
     /// A promotion need not undo this, because it begins a later timeline.
     async fn record_received_timeline(&self, timeline: u32) -> Result<()> {
-        if timeline <= self.last_foreign_timeline || !self.list_own_backlog()?.is_empty() {
+        let is_recorded = self.last_foreign_timeline().is_ok_and(|last| timeline <= last);
+        if is_recorded || !self.list_own_backlog()?.is_empty() {
             return Ok(());
         }
         let path = self.data_dir.join(RECEIVED_TIMELINE_FILE);
@@ -213,11 +227,15 @@ impl Archive {
     }
 
     fn list_own_backlog(&self) -> Result<Vec<String>> {
+        let mut files = list_backlog(&self.wal_dir())?;
+        if files.is_empty() {
+            return Ok(files);
+        }
+        let last_foreign = self.last_foreign_timeline()?;
         let is_foreign = |file: &str| {
             let timeline = file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
-            timeline <= Some(self.last_foreign_timeline) || timeline == self.excluded_timeline
+            timeline <= Some(last_foreign) || timeline == self.excluded_timeline
         };
-        let mut files = list_backlog(&self.wal_dir())?;
         // A promotion leaves its parent's last segment as a partial one.
         files.retain(|file| !is_foreign(file) || file.contains('.'));
         Ok(files)
@@ -294,8 +312,9 @@ impl Archive {
 
     /// A rewind also copies the marks of the primary's backlog, which the primary archives itself.
     pub fn forget_backlog(&self) -> Result<()> {
-        let archive = Self { last_foreign_timeline: 0, ..self.clone() };
-        archive.server_backlog()?.iter().try_for_each(|file| mark_done(&self.wal_dir(), file))
+        let wal_dir = self.wal_dir();
+        let backlog = if self.is_primary_only { list_backlog(&wal_dir)? } else { Vec::new() };
+        backlog.iter().try_for_each(|file| mark_done(&wal_dir, file))
     }
 
     /// Archives the spool, and at a standby also what has not fitted into it.

@@ -2,13 +2,11 @@
 //!
 //! An observation does this, because no other action runs while the copy's role is unknown.
 
-use std::fs;
-
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_driver_api::{Result, ensure};
 
-use crate::server::{LocalServer, read_process_field};
+use crate::server::{LocalServer, read_process_field, read_process_title};
 use crate::session::Session;
 
 /// Reads no shared catalog, because that would need room in the lock table. The replay holds only
@@ -20,23 +18,21 @@ const LARGEST_LOCK_HOLDER: &str = "select pid from pg_lock_status()
     order by count(*) desc limit 1";
 
 /// A backend that only computes survives its killed postmaster, and its shared memory then blocks
-/// each start. Only a crash leaves the lock file behind.
-pub(crate) async fn kill_orphans(server: &LocalServer) -> Result<()> {
-    let Some(lock) = server.lock_file().filter(|lock| lock.pid > 0) else { return Ok(()) };
+/// each start. Only a crash leaves the lock file behind. Returns the processes that it has killed.
+pub(crate) async fn kill_orphans(server: &LocalServer) -> Result<Vec<i32>> {
+    let Some(lock) = server.lock_file().filter(|lock| lock.pid > 0) else { return Ok(Vec::new()) };
     let pids = server.helper.server_pids(&server.directory).await?;
     if pids.contains(&lock.pid) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    for &pid in &pids {
-        // A new postmaster has no such title.
-        let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        if title.starts_with(b"postgres: ")
-            && read_process_field(pid, "PPid:").is_some_and(|parent| !pids.contains(&parent))
-        {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL); // it may have exited
-        }
-    }
-    Ok(())
+    // A new postmaster has no such title.
+    let is_orphan = |pid: &i32| {
+        read_process_title(*pid).is_some_and(|title| title.starts_with("postgres: "))
+            && read_process_field(*pid, "PPid:").is_some_and(|parent| !pids.contains(&parent))
+    };
+    let mut orphans: Vec<_> = pids.iter().copied().filter(is_orphan).collect();
+    orphans.retain(|pid| kill(Pid::from_raw(*pid), Signal::SIGKILL).is_ok()); // it may have exited
+    Ok(orphans)
 }
 
 /// Ends a reader that holds a large part of a standby's lock table, and returns its pid. The

@@ -156,13 +156,11 @@ impl Driver for Postgresql {
         };
         let other_copies = self.spec.other_copies().count();
         let peers = || self.spec.other_addresses().map(RemoteServer::new).collect();
-        let mut observation =
-            self.status_reader.observe(server, other_copies, peers, find_upstream).await?;
-        if matches!(observation.role, CopyRole::Starting | CopyRole::Unknown)
-            && let Some(closed) = self.find_closed_standby().await
-        {
-            observation = self.observe_closed(&closed).await?;
-        }
+        // This comes first, because a login at a closed standby can outlast the observation.
+        let mut observation = match self.find_closed_standby().await {
+            Some(closed) => self.observe_closed(&closed).await?,
+            None => self.status_reader.observe(server, other_copies, peers, find_upstream).await?,
+        };
         self.crash_tracker.borrow_mut().annotate(&mut observation, || self.log_cursor());
         if let Some(status) = standby {
             let name = self.standby_name(&status).await?;
@@ -182,6 +180,10 @@ impl Driver for Postgresql {
 
     fn is_listener_blocked(&self) -> bool {
         self.status_reader.is_listener_blocked(&self.server)
+    }
+
+    fn take_notices(&self) -> Vec<String> {
+        self.status_reader.take_notices()
     }
 
     async fn check(&self) -> Result<Vec<String>> {

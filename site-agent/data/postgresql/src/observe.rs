@@ -6,7 +6,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use tierce_driver_api::{Context as _, Error, Result, ensure};
+use tierce_driver_api::{Context as _, Error, NoticeQueue, Result, ensure};
 use tierce_ticket::data::{
     CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
 };
@@ -28,6 +28,9 @@ use crate::synchronous::parse_names;
 use crate::wal_damage::{DamageTracker, FinalLog};
 
 const LOCK_RELEASE_DELAY: Duration = Duration::from_millis(500);
+/// An observation that is this late already counts as busy, so an ordinary load adds no logins.
+const SESSION_REPLACEMENT_DELAY: Duration = Duration::from_secs(4);
+const APPLY_DELAY_PROBLEM: &str = "recovery_min_apply_delay would delay a failover; remove it";
 
 /// The result of `status.sql`. Offsets count bytes of the log.
 #[derive(Clone, Debug, Deserialize)]
@@ -95,7 +98,8 @@ impl ServerStatus {
     pub(crate) fn to_observation(&self, timeline: u32, other_copies: usize) -> StoreObservation {
         // The agent may take the position of a standby without an upstream as final.
         if self.is_standby && self.conninfo.is_empty() && !self.is_replay_complete {
-            return with_role(CopyRole::Starting);
+            let problem = self.is_replay_delayed.then(|| APPLY_DELAY_PROBLEM.to_owned());
+            return StoreObservation { problem, ..with_role(CopyRole::Starting) };
         }
         let mut observation = StoreObservation {
             system_id: self.system_identifier.cast_unsigned().to_string(),
@@ -113,6 +117,10 @@ impl ServerStatus {
         }
         if let Some(text) = self.find_subscription_problem() {
             observation.warnings.insert(WarningKind::Other, text);
+        }
+        if !self.is_standby && self.senders.len() >= self.max_wal_senders {
+            let text = "it has no free WAL sender; raise max_wal_senders, or end a consumer";
+            observation.warnings.entry(WarningKind::Other).or_insert_with(|| text.to_owned());
         }
         if self.is_replay_paused {
             // A failover resumes the replay, but a move would stop the primary and wait in vain.
@@ -159,10 +167,7 @@ impl ServerStatus {
                 other_copies > 0 && ["", "localhost"].contains(&self.listen_addresses.as_str()),
                 "listen_addresses lets no other copy connect; change it, and stop the server",
             ),
-            (
-                self.is_standby && self.is_replay_delayed,
-                "recovery_min_apply_delay would delay a failover; remove it",
-            ),
+            (self.is_standby && self.is_replay_delayed, APPLY_DELAY_PROBLEM),
             (
                 !self.is_standby && self.is_read_only,
                 "default_transaction_read_only is on, so clients cannot write",
@@ -203,6 +208,7 @@ pub struct StatusReader {
     wal_sender: RefCell<Option<Session>>,
     admission: RefCell<AdmissionProbe>,
     origin: OriginCheck,
+    notices: NoticeQueue,
     pub(crate) wal_scan: crate::closed::SharedScan,
     pub(crate) damage: DamageTracker,
 }
@@ -227,6 +233,11 @@ impl StatusReader {
     /// Returns true if new clients get no answer, although open sessions may work.
     pub fn is_listener_blocked(&self, server: &LocalServer) -> bool {
         server.is_postmaster_blocked() || self.admission.borrow().is_unanswered(Instant::now())
+    }
+
+    /// Describes the processes that observations have ended since the last call.
+    pub fn take_notices(&self) -> Vec<String> {
+        self.notices.take()
     }
 
     /// For a standby that reaches its upstream, but gets no log.
@@ -264,25 +275,22 @@ impl StatusReader {
             self.wal_sender.take();
         }
         let mut result = self.query(server).await;
-        let mut ended_pid = None;
         if result.as_ref().is_err_and(Error::is::<LockTableFull>) {
-            ended_pid = Box::pin(self.free_lock_table(server)).await;
+            Box::pin(self.free_lock_table(server)).await;
         }
         if result.as_ref().is_err_and(|error| !error.is::<ConnectionRefused>()) {
             // The server may have ended the kept session.
             result = self.query(server).await;
         }
         if result.is_err() {
-            kill_orphans(server).await?;
+            for pid in kill_orphans(server).await? {
+                self.notices.push(format!("killed process {pid}; it had outlived its postmaster"));
+            }
         }
         match result {
             Ok((status, timeline)) => {
                 let mut observation = status.to_observation(timeline, other_copies);
                 observation.upstream = observation.position.and_then(|_| upstream(&status));
-                if let Some(pid) = ended_pid {
-                    let text = format!("Tierce has ended process {pid}; it filled the lock table");
-                    observation.problem = Some(text);
-                }
                 if observation.role == CopyRole::Standby {
                     let check = self.origin.classify(server, &status, timeline, peers);
                     observation.log_origin = Box::pin(check).await?;
@@ -346,19 +354,35 @@ impl StatusReader {
         }
     }
 
-    /// Returns the process that it has ended. A statement that fills the table usually fails by
-    /// itself, and releases its locks.
-    async fn free_lock_table(&self, server: &LocalServer) -> Option<i32> {
+    /// A statement that fills the table usually fails by itself, and releases its locks.
+    async fn free_lock_table(&self, server: &LocalServer) -> Option<()> {
         let session = self.session(server).await.ok()?;
         sleep(LOCK_RELEASE_DELAY).await;
         session.query_status().await.err()?;
         let pid = end_lock_holder(server, &session).await.ok()?;
+        self.notices.push(format!("ended process {pid}; it had filled the lock table"));
         sleep(LOCK_RELEASE_DELAY).await;
-        Some(pid)
+        Some(())
+    }
+
+    /// One hung backend must not make a working server look stuck, so a new session asks too.
+    async fn query_status(&self, server: &LocalServer) -> Result<ServerStatus> {
+        let kept = self.session(server).await?;
+        let replace_session = Box::pin(async {
+            sleep(SESSION_REPLACEMENT_DELAY).await;
+            let session = server.connect().await.ok()?;
+            let status = ServerStatus::query(&session).await.ok()?;
+            self.session.replace(Some(session));
+            Some(status)
+        });
+        tokio::select! {
+            result = ServerStatus::query(&kept) => result,
+            Some(status) = replace_session => Ok(status),
+        }
     }
 
     async fn query(&self, server: &LocalServer) -> Result<(ServerStatus, u32)> {
-        let status = ServerStatus::query(&self.session(server).await?).await?;
+        let status = self.query_status(server).await?;
         // A failure only blocks the other statement, which then reports our session.
         let _ = status.maintenance_db.switch_if_needed(server, &self.session).await;
         if let Some(timeline) = status.primary_timeline {

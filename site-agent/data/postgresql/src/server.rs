@@ -226,6 +226,12 @@ pub(crate) fn read_process_field<T: FromStr>(pid: i32, label: &str) -> Option<T>
     value.split_whitespace().next()?.parse().ok()
 }
 
+/// Returns the title that PostgreSQL has given a process, without its padding.
+pub(crate) fn read_process_title(pid: i32) -> Option<String> {
+    let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    Some(String::from_utf8_lossy(&bytes).trim_end_matches(['\0', ' ']).to_owned())
+}
+
 pub(crate) fn placeholder_history(parent: u32) -> String {
     format!("{parent}\t0/0\t{PLACEHOLDER}\n")
 }

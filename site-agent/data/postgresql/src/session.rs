@@ -330,7 +330,9 @@ fn classify_login_error(error: tokio_postgres::Error, user: &str) -> Error {
     // 53 is "insufficient resources", and 57 is "operator intervention". 25 has
     // `transaction_timeout`, which can end a slow login before the options apply.
     if is_cut || matches!(code.get(..2), Some("25" | "53" | "57")) {
-        return ConnectionRefused(describe(error).to_string()).into();
+        let cause = describe(error);
+        let refusal = ConnectionRefused(cause.to_string());
+        return if cause.is::<LockTableFull>() { cause } else { refusal.into() };
     }
     let cause = match code {
         "3D000" | "55000" => DatabaseUnavailable(describe(error).to_string()).into(),

@@ -8,7 +8,7 @@ use tierce_driver_api::tools::first_error;
 use tierce_tests::fuzz;
 use tierce_ticket::data::{CommitWait, CopyRole, StoreHealth, WarningKind};
 
-use crate::archive::expand_command;
+use crate::archive::{expand_command, read_received_timeline};
 use crate::check::{find_port_problem, find_setting_problems};
 use crate::conf_file::{AUTO_CONF, Configuration, format_line, parse_line, parse_size, without};
 use crate::control::{ControlData, LockFile, limits_above};
@@ -47,6 +47,26 @@ const CONTROL_DATA: &str = "Database cluster state: shut down\nLatest checkpoint
 
 fn primary() -> ServerStatus {
     serde_json::from_str(STATUS).unwrap()
+}
+
+#[test]
+fn damaged_record_of_the_received_timeline_is_not_a_missing_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("timeline");
+    assert_eq!(read_received_timeline(&path).unwrap(), None);
+    for (text, expected) in [("3", Some(Some(3))), ("3\n", Some(Some(3))), ("", None)] {
+        fs::write(&path, text).unwrap();
+        assert_eq!(read_received_timeline(&path).ok(), expected);
+    }
+    assert!(read_received_timeline(dir.path()).is_err());
+}
+
+#[test]
+fn primary_without_a_free_wal_sender_has_a_warning() {
+    let mut status = primary();
+    assert!(status.to_observation(2, 1).warnings.is_empty());
+    status.senders = vec![status.senders[0].clone(); status.max_wal_senders];
+    assert!(status.to_observation(2, 1).warnings[&WarningKind::Other].contains("WAL sender"));
 }
 
 fn read_configuration(files: &[(&str, &str)]) -> Configuration {

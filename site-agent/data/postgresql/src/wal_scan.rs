@@ -192,17 +192,30 @@ impl WalScan {
 
     /// Returns the end of the log, if it has only overflowed snapshots. A later call resumes there.
     pub(crate) fn find_closed_end(&mut self) -> Result<Option<Lsn>> {
+        Ok(self.read_to_end(Self::opens_standby)?.filter(|_| self.awaited_xid.is_some()))
+    }
+
+    /// Returns the end of the log, whatever its snapshots are. A later call resumes there.
+    pub(crate) fn find_end(&mut self) -> Result<Option<Lsn>> {
+        self.read_to_end(|_, _| Ok(false))
+    }
+
+    /// Gives up at a shutdown checkpoint, because only a session can tell who has written it (D10).
+    fn read_to_end(
+        &mut self,
+        stops_at_snapshot: fn(&mut Self, &[u8]) -> Result<bool>,
+    ) -> Result<Option<Lsn>> {
         self.page = None;
         while let Some((start, mut end, record)) = self.read_record(self.end)? {
             match record_kind(&record) {
                 SHUTDOWN_CHECKPOINT => return Ok(None),
-                RUNNING_XACTS if self.opens_standby(&record)? => return Ok(None),
+                RUNNING_XACTS if stops_at_snapshot(self, &record)? => return Ok(None),
                 SWITCH => end = end.next_multiple_of(self.layout.segment_size.get()),
                 _ => {}
             }
             (self.previous, self.end) = (Some(start), end);
         }
-        Ok(self.awaited_xid.map(|_| Lsn(self.end)))
+        Ok(self.previous.map(|_| Lsn(self.end)))
     }
 
     fn opens_standby(&mut self, record: &[u8]) -> Result<bool> {

@@ -203,7 +203,8 @@ impl Valkey {
         let is_denied = errors.contains(&Some(Errno::EACCES));
         let record = self.read_record().await?;
         let mut observation = status.to_observation(record.as_ref());
-        let stale_password = "the server refuses a new login; update the password-file";
+        let stale_password =
+            "the server refuses a new login; update the password-file, or enable the user default";
         let obstacle = status
             .find_obstacle(self.primary_max_memory.get().filter(|_| !is_denied))
             .or(is_denied.then_some("its data directory, or tierce/ in it, is not writable"))

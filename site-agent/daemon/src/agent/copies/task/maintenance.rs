@@ -1,11 +1,14 @@
 //! Carries out the pauses and restarts that an operator has entered into the ledger.
 
 use tierce_ticket::data::{CopyRole, CopyStep, DataOp, Maintenance, NoStandbyPolicy};
+use tokio::time::Instant;
 
 use super::{CopySnapshot, CopyTask};
 use crate::data::CopyError;
 use crate::data::driver::DataDriver;
-use crate::limits::{COPY_POLL_INTERVAL, STANDBY_RESTART_TIMEOUT};
+use crate::limits::{
+    COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, RESTART_ERROR_HOLD_TIME, STANDBY_RESTART_TIMEOUT,
+};
 use crate::runner::RunPhase;
 use crate::unit_job::agent_has_stop_job;
 
@@ -14,6 +17,9 @@ impl CopyTask {
         let snapshot = self.read_copy_snapshot().await?;
         let (data, copy) = (&snapshot.facts.data, self.local_copy.clone());
         let is_standing_by = snapshot.phase == RunPhase::Stopped;
+        if !data.is_paused(&copy) {
+            driver.take_restart_marker(); // it must not count for a later pause
+        }
         if snapshot.phase != RunPhase::Probing {
             driver.set_primary_paused(data.is_paused(&copy) && !is_standing_by);
             let has_good_standby = snapshot.facts.live_copies.iter().any(|other| {
@@ -60,18 +66,24 @@ impl CopyTask {
         };
         let Err(error) = restart.await else { return true };
         self.record_driver_error(&error);
-        // The requester reads the cause from this report.
+        // The requester reads the cause from the reports.
+        self.keep_error_until = Some(Instant::now() + RESTART_ERROR_HOLD_TIME);
         let _ = self.report_role(driver, CopyRole::Unknown).await;
         false
     }
 
-    /// The ledger would refuse the promotion too, but only after its preparation has started the
-    /// server under the operator's hands.
-    pub(super) async fn require_not_paused(&self) -> Result<(), CopyError> {
-        let is_paused = self.read_copy_snapshot().await.is_some_and(|snapshot| {
-            let data = &snapshot.facts.data;
-            data.is_paused(&self.local_copy) && !data.was_promoted_last(&self.local_copy)
-        });
-        if is_paused { Err(CopyError::Paused) } else { Ok(()) }
+    /// Keeps a promotion from starting a paused server while the operator works on its files. The
+    /// last primary may go on if it runs, or if the agent itself has stopped it after a restart.
+    pub(super) async fn require_not_paused(&self, driver: &DataDriver) -> Result<(), CopyError> {
+        let was_restarted = driver.take_restart_marker();
+        let Some(snapshot) = self.read_copy_snapshot().await else { return Ok(()) };
+        let (data, copy) = (&snapshot.facts.data, &self.local_copy);
+        let is_running = async || {
+            let observation = driver.observe_store(DRIVER_ACTION_TIMEOUT).await;
+            observation.is_ok_and(|observation| observation.position.is_some())
+        };
+        let is_allowed = !data.is_paused(copy)
+            || data.was_promoted_last(copy) && (was_restarted || is_running().await);
+        if is_allowed { Ok(()) } else { Err(CopyError::Paused) }
     }
 }

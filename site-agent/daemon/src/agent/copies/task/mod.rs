@@ -66,6 +66,7 @@ pub(super) async fn run(
         write_progress: WriteProgress::default(),
         rejoin_failure: None,
         restart_result: None,
+        keep_error_until: None,
         last_hash_and_phase: None,
         state_changed_at: Instant::now(),
         last_poll: PollSample { started_at: Instant::now(), log_end: u64::MAX },
@@ -114,6 +115,8 @@ struct CopyTask {
     rejoin_failure: Option<RejoinFailure>,
     /// Whether a restart has succeeded, until the ledger knows it.
     restart_result: Option<bool>,
+    /// Until then, a poll without a fault leaves the driver's last error in the report.
+    keep_error_until: Option<Instant>,
     /// The hash of the ledger's facts and the run phase, as last seen. When either changes, the
     /// copy is polled at once and then at a shorter interval.
     last_hash_and_phase: Option<(u64, RunPhase)>,
@@ -281,6 +284,7 @@ impl CopyTask {
             self.manager.driver_error.get_or_insert_with(|| LONG_STALL_MESSAGE.to_owned());
             failed = true;
         }
+        failed |= self.keep_error_until.is_some_and(|until| Instant::now() < until);
         let mut attempted_steps = Vec::new();
         for _ in 0..MAX_COPY_STEPS_PER_POLL {
             let stays_stopped = self.must_stay_stopped(&snapshot, observation.role).await;

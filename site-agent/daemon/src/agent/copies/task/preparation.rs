@@ -55,6 +55,7 @@ impl CopyTask {
         if is_successor && !self.is_refreshed_for_move {
             let repair = self.settings.repair_now(driver, data.is_paused(copy));
             let _ = timeout(COPY_POLL_INTERVAL, repair).await;
+            driver.check_promotion(COPY_POLL_INTERVAL).await;
         }
         // A successor reports at each poll, because the primary may begin to count late.
         if is_successor || data.was_promoted_last(copy) && self.move_preparation.is_empty() {

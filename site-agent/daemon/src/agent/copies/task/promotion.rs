@@ -89,7 +89,7 @@ impl CopyTask {
         &mut self,
         driver: &DataDriver,
     ) -> Result<PreparedPromotion, CopyError> {
-        self.require_not_paused().await?;
+        self.require_not_paused(driver).await?;
         self.catch_up_with_previous_primary(driver).await;
         let mut retries = 0;
         loop {

@@ -1,0 +1,85 @@
+//! Waits for a server that Patroni starts, and tells a slow start from a failing one.
+//!
+//! A server that fails has a process for milliseconds, and Patroni says "starting" through all its
+//! attempts. But it rewrites `postgresql.conf` before each of them.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::Value;
+use tierce_driver_api::tools::{blocking, wait_until};
+use tierce_driver_api::{Result, ensure};
+use tierce_postgresql::control::PostmasterStatus;
+
+use crate::Patroni;
+use crate::rest::REQUEST_TIMEOUT;
+
+/// One rewrite can change the file's time more than once.
+const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
+const START_ERROR: &str = "Patroni does not start PostgreSQL; see the log of Patroni";
+
+/// Counts Patroni's attempts by the modification times of `postgresql.conf`.
+#[derive(Debug, Default)]
+struct AttemptCounter {
+    last_modified_at: Option<SystemTime>,
+    count: u32,
+}
+
+impl AttemptCounter {
+    /// The first sample only sets the baseline.
+    fn sample(&mut self, modified_at: SystemTime) {
+        let last = *self.last_modified_at.get_or_insert(modified_at);
+        if modified_at.duration_since(last).is_ok_and(|gap| gap >= MIN_ATTEMPT_INTERVAL) {
+            (self.last_modified_at, self.count) = (Some(modified_at), self.count + 1);
+        }
+    }
+}
+
+impl Patroni {
+    pub(crate) async fn await_start(&self, timeout: Duration) -> Result<()> {
+        let server = self.server();
+        let config_file = self.server_config_file(&server.directory).ok();
+        let (mut has_run, mut attempts) = (false, AttemptCounter::default());
+        let is_ready = async || {
+            if let Some(file) = &config_file
+                && let Ok(time) = file.metadata().and_then(|file| file.modified())
+            {
+                attempts.sample(time);
+            }
+            let pids = server.helper.server_pids(&server.directory).await?;
+            has_run |= !pids.is_empty();
+            Ok(server.lock_file().is_some_and(|lock| {
+                lock.status == PostmasterStatus::Ready && pids.contains(&lock.pid)
+            }))
+        };
+        let is_ready = wait_until(timeout, is_ready).await?;
+        if has_run {
+            let marker = self.start_marker();
+            // Only a diagnosis depends on the marker.
+            let _ = blocking(move || Ok(std::fs::write(marker, "")?)).await;
+        }
+        if is_ready || server.is_running().await? {
+            return Ok(());
+        }
+        ensure!(attempts.count < 2, START_ERROR);
+        // A slow start is no failure, which would keep the primary off this node for a minute.
+        // Patroni also pauses between its crash recovery and the start.
+        let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
+        let is_starting = matches!(status["state"].as_str(), Some("starting" | "restarting"));
+        ensure!(is_starting || has_run || server.is_running().await?, START_ERROR);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_rewrite_is_one_attempt() {
+        let mut attempts = AttemptCounter::default();
+        for (millis, expected) in [(0, 0), (0, 0), (5000, 1), (5040, 1), (7000, 2)] {
+            attempts.sample(SystemTime::UNIX_EPOCH + Duration::from_millis(millis));
+            assert_eq!(attempts.count, expected);
+        }
+    }
+}

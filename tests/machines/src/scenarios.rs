@@ -20,6 +20,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "postgresql-accidents",
     "postgresql-savepoints",
     "mariadb-accidents",
+    "mariadb-closed-log",
     "mariadb-feed",
     "valkey-accidents",
     "patroni-accidents",
@@ -65,6 +66,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
 
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
 const PACEMAKER_PAGE: &str = "tests/machines/pages/pacemaker.md";
+const MARIADB_PAGE: &str = "tests/machines/pages/mariadb-before.md";
 const POSTGRESQL_PAGE: &str = "tests/machines/pages/postgresql-before.md";
 
 /// Each scenario's name and Markdown files. Slow scenarios come first, so that parallel jobs finish
@@ -135,7 +137,8 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-accidents.md"],
     ),
     ("mariadb-accidents", &["tests/machines/pages/mariadb-accidents.md"]),
-    ("mariadb-feed", &["tests/machines/pages/mariadb-feed.md"]),
+    ("mariadb-closed-log", &[MARIADB_PAGE, "tests/machines/pages/mariadb-closed-log.md"]),
+    ("mariadb-feed", &[MARIADB_PAGE, "tests/machines/pages/mariadb-feed.md"]),
     ("agent-timing", &["tests/machines/pages/agent-timing.md"]),
     ("stop-reload", &["tests/machines/pages/stop-reload.md"]),
     ("slow-client", &["tests/machines/pages/slow-client.md"]),

@@ -231,6 +231,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "postgresql-accidents",
                 "postgresql-savepoints",
                 "mariadb-accidents",
+                "mariadb-closed-log",
                 "mariadb-feed",
                 "patroni-accidents",
                 "patroni-backups",

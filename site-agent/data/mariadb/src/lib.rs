@@ -3,6 +3,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod applier;
+mod closed_log;
 mod definition_scan;
 mod engine_scan;
 mod filters;
@@ -40,12 +41,13 @@ use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until, write_file};
 use tierce_driver_api::{
     Context as _, DetachOutcome, Driver, Error, HelperClient, NoticeQueue, Peer, Profile, Result,
-    SavedData, ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, ensure,
+    SavedData, ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, bail, ensure,
 };
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
+use crate::closed_log::{CLOSED_LOG_PROBLEM, ClosedLogProbe};
 use crate::foreign::DomainCheck;
 use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
@@ -100,6 +102,7 @@ struct ServerProcess {
     requires_semi_sync: bool,
     engine_scan: BackgroundScan,
     privilege_scan: BackgroundScan,
+    closed_log: ClosedLogProbe,
     revocation_error: Option<String>,
 }
 
@@ -203,6 +206,8 @@ impl Mariadb {
             Ok(read.ok().map(|()| u32::from_le_bytes(time)))
         });
         (status.log_record, status.log_created_at) = (log_record, log_created_at.await?);
+        // The disk may have closed the log, and the poll must report that all the same.
+        let _ = Box::pin(self.record_closed_log(&mut status)).await;
         Ok(status)
     }
 
@@ -231,6 +236,7 @@ impl Mariadb {
     async fn observe_server(&self, session: &mut Session) -> Result<StoreObservation> {
         let scan = run_scan(self.settings.clone(), privileges::read_warning);
         self.process.borrow().privilege_scan.start_if_due(PRIVILEGE_SCAN, scan);
+        self.process.borrow().closed_log.start_if_due(&self.settings);
         let mut status = self.read_status(session).await?;
         // This cannot wait for `reconcile`. After a failure, the poll still drops the standby.
         let _ = self.restore_semi_sync(session, &status).await;
@@ -258,10 +264,20 @@ impl Mariadb {
         if let Some(text) = self.process.borrow().revocation_error.clone() {
             observation.warnings.entry(WarningKind::Other).or_insert(text);
         }
+        if let Some(text) = self.process.borrow().closed_log.failure() {
+            observation.warnings.entry(WarningKind::Other).or_insert(text);
+        }
         if observation.problem.is_none() {
             observation.problem = self.find_problem(session).await?;
         }
         Ok(observation)
+    }
+
+    async fn leave_source(&self) -> Result<()> {
+        self.with_session(async |session| {
+            self.with_stall_monitor(async |m| self.stop_following(session, Some(m)).await).await
+        })
+        .await
     }
 
     async fn stop_server(&self) -> Result<()> {
@@ -467,7 +483,8 @@ impl Driver for Mariadb {
 
     async fn restart(&self) -> Result<()> {
         if self.is_running().await? {
-            self.detach().await?;
+            self.leave_source().await?;
+            self.save_closed_log().await?;
             self.stop_server().await?;
         }
         self.start().await
@@ -478,10 +495,12 @@ impl Driver for Mariadb {
     }
 
     async fn detach(&self) -> Result<DetachOutcome> {
-        self.with_session(async |session| {
-            self.with_stall_monitor(async |m| self.stop_following(session, Some(m)).await).await
-        })
-        .await?;
+        self.leave_source().await?;
+        // A promotion needs the log, and only a start opens it. The agent starts a stopped server.
+        if self.save_closed_log().await? {
+            self.stop_server().await?;
+            bail!(CLOSED_LOG_PROBLEM);
+        }
         Ok(DetachOutcome::Detached)
     }
 

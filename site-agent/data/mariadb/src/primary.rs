@@ -10,6 +10,7 @@ use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, Result, Urgency, ensure};
 use tokio::time::timeout;
 
+use crate::closed_log::{CLOSED_LOG_PROBLEM, is_log_closed};
 use crate::foreign::REPLICATION_USER;
 use crate::session::{AWAITS_STANDBY, DRIVER_USER, Session, WRITES_COMMIT, quote};
 use crate::setup::CREATE_COPY_TABLE;
@@ -100,7 +101,7 @@ impl Mariadb {
         session.end_sessions(&self.client_sessions()).await
     }
 
-    async fn write_log_record(&self, record: LogRecord) -> Result<()> {
+    pub(crate) async fn write_log_record(&self, record: LogRecord) -> Result<()> {
         write_file(&self.settings.directory.join(LOG_RECORD_FILE), record.encode()).await
     }
 
@@ -208,6 +209,7 @@ impl Mariadb {
         ensure!(status.source.is_none(), "it still follows another server");
         status.ensure_no_errant_connection()?;
         ensure!(!status.has_filter, FILTER_PROBLEM);
+        ensure!(!status.is_log_closed, CLOSED_LOG_PROBLEM);
         if !self.renumber_reset_log(session, &status).await? {
             let created_at = status.log_created_at.unwrap_or(0);
             let mut record = LogRecord { created_at, ..LogRecord::default() };
@@ -330,15 +332,18 @@ impl Mariadb {
     }
 
     /// Begins the log again beyond all earlier offsets, so that no standby can continue across the
-    /// hole that `RESET MASTER` has left. Returns false if there was no reset.
+    /// hole that `RESET MASTER` has left. Returns false without a reset, or without an open log.
     pub(crate) async fn renumber_reset_log(
         &self,
         session: &mut Session,
         status: &ServerStatus,
     ) -> Result<bool> {
         let Some(sequence) = status.offset_after_reset() else { return Ok(false) };
+        if is_log_closed(session).await? {
+            return Ok(false);
+        }
         let record = status.log_record.clone().unwrap_or_default();
-        self.write_log_record(LogRecord { is_renumbering: true, ..record }).await?;
+        self.write_log_record(LogRecord { needs_renumbering: true, ..record }).await?;
         let start = Gtid { domain: status.domain, server_id: status.server_id, sequence }.encode();
         // The server would also accept a standby that is exactly at its own old replica position.
         session.run(&[&format!("set global gtid_slave_pos = '{start}'")]).await?;

@@ -82,7 +82,7 @@ fn unwrap_error(error: mysql_async::Error) -> Error {
     }
 }
 
-fn has_code(error: &Error, codes: &[u16]) -> bool {
+pub(crate) fn has_code(error: &Error, codes: &[u16]) -> bool {
     error.downcast_ref::<ServerError>().is_some_and(|error| codes.contains(&error.code))
 }
 
@@ -288,8 +288,8 @@ impl Session {
             "show slave hosts",
         ];
         columns.0.extend(self.run(&queries).await?.0);
-        // At a primary, this would wait behind commits that wait for a lost standby. It only shows
-        // the filters, which cannot change after the promotion.
+        // At a primary, this would wait behind commits that wait for a lost standby. It shows the
+        // filters, which cannot change after the promotion, and a closed log, which a probe finds.
         if columns.flag("read_only")? {
             columns.0.extend(self.run(&["show master status"]).await?.0);
         }

@@ -10,10 +10,11 @@ use std::str::FromStr;
 
 use tierce_driver_api::{Context as _, Result, ensure};
 use tierce_ticket::data::{
-    CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation,
+    CommitWait, CopyRole, Position, StandbyName, StoreHealth, StoreObservation, WarningKind,
 };
 use tierce_ticket::ids::CopyName;
 
+use crate::closed_log::CLOSED_LOG_PROBLEM;
 use crate::foreign::ForeignConnection;
 
 /// After `RESET MASTER`, nobody knows the last sequence number. No timeline has so many
@@ -195,7 +196,8 @@ pub(crate) struct LogRecord {
     pub created_at: u32,
     /// The offset at which the renumbered log begins, or 0.
     pub base_offset: u64,
-    pub is_renumbering: bool,
+    /// The log has a hole, and its renumbering is not complete.
+    pub needs_renumbering: bool,
     /// A sequence number that each GTID domain has reached since then, if there were several.
     pub min_sequences: BTreeMap<u32, u64>,
 }
@@ -206,7 +208,7 @@ impl LogRecord {
         Some(Self {
             created_at: words.next()?.parse().ok()?,
             base_offset: words.next()?.parse().ok()?,
-            is_renumbering: words.next()?.parse().ok()?,
+            needs_renumbering: words.next()?.parse().ok()?,
             min_sequences: words
                 .filter_map(|word| word.split_once(':'))
                 .map(|(domain, sequence)| {
@@ -217,10 +219,10 @@ impl LogRecord {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let Self { created_at, base_offset, is_renumbering, min_sequences } = self;
+        let Self { created_at, base_offset, needs_renumbering, min_sequences } = self;
         let domains: Vec<_> =
             min_sequences.iter().map(|(domain, sequence)| format!("{domain}:{sequence}")).collect();
-        format!("{created_at} {base_offset} {is_renumbering} {}\n", domains.join(" "))
+        format!("{created_at} {base_offset} {needs_renumbering} {}\n", domains.join(" "))
     }
 
     /// Returns true if a power cut could still erase a new domain, which would then look deleted.
@@ -317,6 +319,8 @@ pub(crate) struct ServerStatus {
     pub server_id: u32,
     pub domain: u32,
     pub log_basename: PathBuf,
+    /// `parse` knows this only for a read-only server.
+    pub is_log_closed: bool,
     /// A transaction enters this before it is on disk, and before its changes are visible.
     pub logged: GtidPosition,
     /// The same, but not newer than `source`.
@@ -375,6 +379,9 @@ impl ServerStatus {
             server_id: columns.number("own_id")?,
             domain: columns.number("domain")?,
             log_basename: columns.text("log").into(),
+            is_log_closed: columns.flag("read_only")?
+                && !columns.text("log").is_empty()
+                && columns.text("File").is_empty(),
             logged: GtidPosition::parse(columns.text("logged"))?,
             earlier_logged: GtidPosition::parse(columns.text("earlier_logged"))?,
             applied: GtidPosition::parse(columns.text("applied"))?,
@@ -419,7 +426,7 @@ impl ServerStatus {
     /// `DELETE_DOMAIN_ID` lowers their sum, with the same effect.
     fn was_log_reset(&self) -> bool {
         self.log_record.as_ref().is_some_and(|record| {
-            record.is_renumbering
+            record.needs_renumbering
                 || record
                     .min_sequences
                     .iter()
@@ -505,8 +512,10 @@ impl ServerStatus {
             Some("a replica outside of Tierce acknowledges commits; switch its semi-sync off")
         } else if self.was_filtered {
             Some(SKIPPED_EVENTS_PROBLEM)
+        } else if self.was_log_reset() && self.is_log_closed {
+            Some(CLOSED_LOG_PROBLEM)
         } else if self.was_log_reset() {
-            Some("RESET MASTER has erased its binary log, or a GTID domain was deleted")
+            Some("RESET MASTER, a deleted GTID domain or an error has left a hole in its log")
         } else if self.is_read_only
             && self.timeline_start > 0
             && self.logged.offset() >= self.timeline_start
@@ -552,6 +561,9 @@ impl ServerStatus {
             _ => {}
         }
         if self.is_read_only {
+            if self.is_log_closed && observation.problem.is_none() {
+                observation.warnings.insert(WarningKind::Promotion, CLOSED_LOG_PROBLEM.to_owned());
+            }
             if let Some(source) = &self.source {
                 observation.upstream = source.name.parse().or_else(|_| "set-by-hand".parse()).ok();
                 // The standby acknowledges a transaction before it applies it.

@@ -99,6 +99,17 @@ fn standby_is_synchronous_only_with_a_current_proof() {
 }
 
 #[test]
+fn closed_log_refuses_a_move_but_not_a_failover() {
+    for (changes, warning_count, has_problem) in
+        [("File=a.1", 0, false), ("", 1, false), ("record=7 0 true", 0, true)]
+    {
+        let observation = observe(&format!("{STANDBY};log=a;{changes}")).unwrap();
+        assert_eq!(observation.warnings.len(), warning_count, "{changes}");
+        assert_eq!(observation.problem.is_some(), has_problem, "{changes}");
+    }
+}
+
+#[test]
 fn foreign_connection_is_not_the_source() {
     let peers = [("rome".to_owned(), "db".to_owned())];
     for (row, is_foreign) in [

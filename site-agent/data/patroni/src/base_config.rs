@@ -32,7 +32,7 @@ impl Patroni {
         if !is_lost || !includes_base_file(&fs::read(&main_file).await?) {
             return Ok(());
         }
-        let backup_file = sibling(&base_file, "backup");
+        let backup_file = sibling(&self.server().directory.join(BASE_CONFIG_FILE), "backup");
         let backup = fs::read(&backup_file).await?;
         if !includes_base_file(&backup) {
             write_file(&base_file, backup).await?;

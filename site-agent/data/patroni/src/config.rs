@@ -16,6 +16,7 @@ pub(crate) struct PatroniConfig {
     ctl: ApiAccess,
     /// Untyped, because an unexpected form must not make the file invalid.
     etcd3: serde_json::Value,
+    watchdog: serde_json::Value,
     postgresql: PostgresqlSection,
 }
 
@@ -119,6 +120,14 @@ impl PatroniConfig {
         }
     }
 
+    /// Patroni opens its watchdog only at a promotion, so nothing shows beforehand that it works.
+    pub(crate) fn watchdog_warning(&self, file: &Path) -> Option<String> {
+        let mode = self.watchdog["mode"].as_str()?.to_lowercase();
+        mode.starts_with("require").then(|| {
+            format!("Patroni's watchdog can refuse a promotion; set it off in {}", file.display())
+        })
+    }
+
     pub(crate) fn server_config_file(&self, data_dir: &Path) -> PathBuf {
         self.postgresql.config_dir.as_deref().unwrap_or(data_dir).join("postgresql.conf")
     }
@@ -219,6 +228,14 @@ postgresql:
             let found =
                 problems(&PatroniConfig::parse(SAMPLE.replace(old, new).as_bytes()).unwrap());
             assert!(matches!(&found[..], [one] if one.contains(expected)), "{new}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_required_watchdog_warns() {
+        for (mode, warns) in [("required", true), ("Require", true), ("off", false), ("0", false)] {
+            let config = PatroniConfig::parse(format!("watchdog: {{mode: {mode}}}").as_bytes());
+            assert_eq!(config.unwrap().watchdog_warning("f".as_ref()).is_some(), warns, "{mode}");
         }
     }
 

@@ -112,6 +112,17 @@ impl Patroni {
         async { self.session().await?.query_bool(condition).await }.await.unwrap_or(false)
     }
 
+    fn ensure_directory_exists(&self) -> Result<()> {
+        let server = self.server();
+        ensure!(
+            server.directory.is_dir() || rejoin::is_unfinished(&server.home),
+            "{} does not exist; it must be data_dir of {}",
+            server.directory.display(),
+            self.config_file().display()
+        );
+        Ok(())
+    }
+
     fn config_file(&self) -> &Path {
         self.spec.param("config-file").unwrap_or("/etc/patroni/config.yml").as_ref()
     }
@@ -166,7 +177,12 @@ impl Patroni {
 
     async fn server_problems(&self, session: &Session) -> Result<StoreWarnings> {
         let config = PatroniConfig::load(self.config_file())?;
-        check::find_problems(session, config.replication_user().unwrap_or("any role")).await
+        let user = config.replication_user().unwrap_or("any role");
+        let mut warnings = check::find_problems(session, user).await?;
+        if let Some(text) = config.watchdog_warning(self.config_file()) {
+            warnings.entry(WarningKind::Promotion).or_insert(text);
+        }
+        Ok(warnings)
     }
 
     fn archive(&self) -> Result<Archive> {
@@ -321,12 +337,7 @@ impl Driver for Patroni {
         let (membership, problem, blocker) = self.poll_patroni().await;
         let server = self.server();
         self.barrier.update(&server.directory, CopyRole::Unknown);
-        ensure!(
-            server.directory.is_dir() || rejoin::is_unfinished(&server.home),
-            "{} does not exist; it must be data_dir of {}",
-            server.directory.display(),
-            self.config_file().display()
-        );
+        self.ensure_directory_exists()?;
         if self.hangs_in_shutdown().await? {
             return Ok(StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() });
         }
@@ -531,6 +542,7 @@ impl Driver for Patroni {
         };
         tokio::select! {
             result = election => result,
+            result = self.monitor_watchdog() => result,
             () = request_repeatedly => Ok(()),
         }
     }
@@ -561,7 +573,10 @@ impl Driver for Patroni {
         let permit: String = lock.split_inclusive('\n').take(3).collect();
         tokio::fs::write(self.permit_file(), permit).await?;
         self.rest_client(REQUEST_TIMEOUT)?.patch_config(&json!({"standby_cluster": null})).await?;
-        session.wait_until("not pg_is_in_recovery()").await?;
+        tokio::select! {
+            result = session.wait_until("not pg_is_in_recovery()") => result?,
+            result = self.monitor_watchdog() => result?,
+        }
         server.mark_standby().await?;
         if self.permit_file().exists() {
             self.set_mode(&StandbyMode::Idle).await?;

@@ -4,12 +4,13 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde_json::json;
-use tierce_driver_api::Result;
+use serde_json::{Value, json};
 use tierce_driver_api::tools::wait_until;
+use tierce_driver_api::{Result, ensure};
 use tierce_postgresql::conf_errors;
 use tierce_postgresql::session::Session;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
+use tokio::time::sleep;
 use ureq::http::{Method, StatusCode};
 
 use crate::check::END_SERIALIZABLE_SESSIONS;
@@ -30,6 +31,9 @@ const TRIAL_WRITE_RETRY_PERIOD: Duration = Duration::from_millis(300);
 
 pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints keeps PostgreSQL \
     from opening; reseed this copy when another one is the primary";
+
+const WATCHDOG_PROBLEM: &str =
+    "Patroni cannot open its watchdog; set its mode to off, and restart Patroni";
 
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessTracker {
@@ -104,6 +108,20 @@ impl Patroni {
         let server = self.server();
         let Ok(file) = self.server_config_file(&server.directory) else { return false };
         self.status_reader.stays_closed(&server, &file).await
+    }
+
+    /// Such a Patroni gives its leader key up, and takes no part in elections.
+    pub(crate) async fn has_watchdog_failed(&self) -> bool {
+        let Ok(client) = self.rest_client(POLL_TIMEOUT) else { return false };
+        client.get::<Value>("/patroni").await.is_ok_and(|status| status["watchdog_failed"] == true)
+    }
+
+    /// Fails once Patroni has given up the promotion or the election that the caller waits for.
+    pub(crate) async fn monitor_watchdog(&self) -> Result<()> {
+        loop {
+            sleep(POLL_TIMEOUT).await;
+            ensure!(!self.has_watchdog_failed().await, WATCHDOG_PROBLEM);
+        }
     }
 
     /// A promotion changes the dynamic configuration, and Patroni answers reads from its cache even

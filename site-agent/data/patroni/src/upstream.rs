@@ -69,10 +69,16 @@ impl Patroni {
                 {
                     break;
                 }
+                self.ensure_directory_exists()?;
                 if !self.server().is_running().await? {
                     self.await_start(START_TIMEOUT).await?;
                 }
                 ensure!(!self.stays_closed().await, "{CLOSED_PROBLEM}");
+                // This Patroni applies no mode, but the failed attempt needs a final position.
+                if self.has_watchdog_failed().await && self.server_confirms(HAS_NO_UPSTREAM).await {
+                    self.session().await?.replay_all().await?;
+                    return Ok(DetachOutcome::NotElected);
+                }
             }
             let session = self.session().await?;
             session.replay_all().await?;

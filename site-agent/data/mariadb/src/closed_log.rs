@@ -1,0 +1,95 @@
+//! Finds a binary log that the server has closed after an error, such as a failed rotation.
+//!
+//! The server then commits without a log and without its standby until it restarts, and no
+//! variable shows that. The log has a hole, so the driver treats it like one that was reset.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tierce_driver_api::background_scan::{BackgroundScan, ScanSchedule};
+use tierce_driver_api::{Context as _, Result};
+
+use crate::session::{Session, has_code};
+use crate::settings::Settings;
+use crate::status::{LogRecord, ServerStatus};
+use crate::{LOG_RECORD_FILE, Mariadb};
+
+pub(crate) const CLOSED_LOG_PROBLEM: &str =
+    "MariaDB has switched its binary log off; fix the error that it has logged, then restart it";
+
+const ER_NO_BINARY_LOGGING: u16 = 1381;
+
+/// A probe that waits for the log's index keeps its session, so a timeout would only add another.
+const PROBE_SCHEDULE: ScanSchedule = ScanSchedule {
+    timeout: Duration::MAX,
+    pause_factor: 0,
+    min_pause: Duration::from_millis(500),
+    max_pause: Duration::MAX,
+};
+
+/// Unlike `SHOW MASTER STATUS`, this takes no lock that each commit needs.
+pub(crate) async fn is_log_closed(session: &mut Session) -> Result<bool> {
+    match session.run(&["select binlog_gtid_pos('tierce', 0)"]).await {
+        Err(error) if has_code(&error, &[ER_NO_BINARY_LOGGING]) => Ok(true),
+        result => result.map(|_| false),
+    }
+}
+
+/// Runs beside the polls, because a commit that waits for a lost standby can lock the log's index.
+#[derive(Default)]
+pub(crate) struct ClosedLogProbe {
+    scan: BackgroundScan,
+    /// A server without free file descriptors closes its log, and accepts no new session.
+    session: Rc<Cell<Option<Session>>>,
+}
+
+impl ClosedLogProbe {
+    pub(crate) fn start_if_due(&self, settings: &Settings) {
+        let (socket, user) = (settings.socket.clone(), settings.user.clone());
+        let idle_session = Rc::clone(&self.session);
+        self.scan.start_if_due(PROBE_SCHEDULE, async move {
+            let mut session = match idle_session.take() {
+                Some(session) => session,
+                None => Session::connect(&socket, &user).await?,
+            };
+            let is_closed = is_log_closed(&mut session).await?;
+            idle_session.set(Some(session));
+            Ok(is_closed.then(|| CLOSED_LOG_PROBLEM.to_owned()))
+        });
+    }
+
+    /// Returns a warning while the probe has no answer.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let state = self.scan.state();
+        state.repeated_error.as_ref().map(|error| format!("cannot check its binary log: {error:#}"))
+    }
+}
+
+impl Mariadb {
+    /// Adds the probe's result to `status`, and records the hole, which a restart would hide.
+    ///
+    /// The hole in a standby's log matters only to a third copy, which could stream across it.
+    /// If the record cannot be written, `status` has it all the same.
+    pub(crate) async fn record_closed_log(&self, status: &mut ServerStatus) -> Result<()> {
+        status.is_log_closed |= self.process.borrow().closed_log.scan.state().warning.is_some();
+        if !status.is_log_closed || (!status.owns_timeline && self.spec.other_copies().count() < 2)
+        {
+            return Ok(());
+        }
+        let record = status.log_record.get_or_insert_with(LogRecord::default);
+        if std::mem::replace(&mut record.needs_renumbering, true) {
+            return Ok(());
+        }
+        self.write_log_record(record.clone()).await
+    }
+
+    /// Returns whether the log is closed. Fails if a stop would erase the evidence of its hole.
+    pub(crate) async fn save_closed_log(&self) -> Result<bool> {
+        let status = self.with_session(async |session| self.read_status(session).await).await?;
+        if let Some(record) = status.log_record.filter(|_| status.is_log_closed) {
+            self.write_log_record(record).await.context(LOG_RECORD_FILE)?;
+        }
+        Ok(status.is_log_closed)
+    }
+}

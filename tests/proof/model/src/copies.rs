@@ -278,9 +278,11 @@ impl CopiesModel {
         let log = &state.stores[index].log;
         let lost =
             state.acknowledged_writes.iter().filter(|write| !log.contains(write)).count() as u64;
-        let previous_primary = state.replication.forks.iter().rev().nth(1).map(|fork| &fork.copy);
-        let diverged = previous_primary == Some(&self.copy_names[1 - index])
-            && !state.stores[1 - index].log.starts_with(log);
+        let other = &state.stores[1 - index];
+        let diverged = state.replication.forks.iter().rev().nth(1).is_some_and(|previous| {
+            let is_unused = other.timeline < previous.timeline && log.starts_with(&other.log);
+            previous.copy == self.copy_names[1 - index] && !other.log.starts_with(log) && !is_unused
+        });
         if bound.is_some_and(|bound| lost > bound) || automatic && lost > self.max_lost_writes {
             state.violation = Some(Violation::ExcessiveLoss);
         } else if automatic && state.is_planned_move && lost > 0 {

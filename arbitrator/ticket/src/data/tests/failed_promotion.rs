@@ -16,6 +16,9 @@ fn ledger_accepts_only_the_latest_timeline_as_unused() {
         ("another copy", "c", Some(3), 200, (2, 200), false),
         ("before the fork", "a", Some(3), 199, (2, 200), false),
         ("a lagging standby", "a", Some(3), 200, (2, 199), false),
+        ("ahead of the fork", "a", Some(3), 200, (2, 320), true),
+        ("ahead of a used fork", "a", None, 200, (2, 320), false),
+        ("ahead on an older timeline", "a", Some(3), 200, (1, 320), false),
         ("a replicated write", "a", Some(3), 200, (3, 201), false),
     ] {
         let (mut fixture, _) = synchronous_fixture(&parse_name("b"));

@@ -198,7 +198,7 @@ impl Mariadb {
         // The filters of a name outlive `RESET SLAVE ALL`, and show only once it is in use again.
         session.status().await?.ensure_unfiltered()?;
         session.run(&[&format!("start slave {name}")]).await?;
-        // The receiver counts as running before the primary has accepted its position.
+        // The primary can still reject the position after it has named its log.
         tokio::time::sleep(Duration::from_millis(100)).await;
         let has_outcome = async || {
             let source = session.status().await?.source;

@@ -286,7 +286,10 @@ impl ReplicationSource {
                 || columns.text("Slave_IO_Running") == "Yes"
                 || columns.text("Executed_log_entries") != "0",
             is_receiving,
-            is_streaming: is_applying && is_receiving,
+            // The primary names its log only once it has accepted the standby's position.
+            is_streaming: is_applying
+                && is_receiving
+                && !columns.text("Master_Log_File").is_empty(),
             uses_gtid: columns.text("Using_Gtid") != "No",
             is_delayed: !matches!(columns.text("SQL_Delay"), "" | "0"),
             received: GtidPosition::parse(columns.text("Gtid_IO_Pos"))?,

@@ -184,10 +184,16 @@ fn option_files_must_have_no_filter() {
 }
 
 #[test]
-fn delayed_standby_must_follow_again() {
+fn standby_streams_only_once_accepted_and_without_a_delay() {
     let connected = format!("{STANDBY};Slave_IO_Running=Yes;Rpl_semi_sync_slave_status=ON");
-    assert!(observe(&format!("{connected};SQL_Delay=0")).unwrap().streaming);
-    assert!(!observe(&format!("{connected};SQL_Delay=3600")).unwrap().streaming);
+    for (changes, is_streaming) in [
+        ("Master_Log_File=a.1;SQL_Delay=0", true),
+        ("Master_Log_File=a.1;SQL_Delay=3600", false),
+        ("SQL_Delay=0", false),
+    ] {
+        let observation = observe(&format!("{connected};{changes}")).unwrap();
+        assert_eq!(observation.streaming, is_streaming, "{changes}");
+    }
 }
 
 #[test]

@@ -57,6 +57,8 @@ pub(crate) const DUMP_PROBLEMS: &str = "select
             (select table_schema, table_name from information_schema.columns)
     union select 'a dump would omit rows; set the global sql_select_limit to DEFAULT'
         from dual where @@global.sql_select_limit <> ~0
+    union select 'a seed needs prepared statements; raise max_prepared_stmt_count'
+        from dual where @@max_prepared_stmt_count = 0
     limit 1";
 
 const ER_CON_COUNT_ERROR: u16 = 1040;

@@ -3,8 +3,45 @@
 //! A position at the fork does not show that by itself. The promotion may still take effect, the
 //! store may not have replayed its whole log, or the copy may be a restored backup.
 
-use super::{CopyContext, CopyRole, CopyStep, Position};
-use crate::ids::SessionId;
+use serde::{Deserialize, Serialize};
+
+use super::{CopyContext, CopyRole, CopyStep, Position, ReplicationState, TimelineFork};
+use crate::ids::{CopyName, SessionId};
+
+/// The primary that the latest fork has replaced. It may resume if that fork stays unused (D8).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DisplacedPrimary {
+    pub copy: CopyName,
+    /// The furthest offset that was reported on its timeline. With less, it may be a backup.
+    pub min_offset: u64,
+}
+
+impl ReplicationState {
+    /// Call this before `fork` is added. An operator's consent to a loss is final.
+    pub(super) fn primary_displaced_by(&self, fork: &TimelineFork) -> Option<DisplacedPrimary> {
+        let last = self.latest_fork().filter(|_| self.accepted_loss.is_none())?;
+        if last.timeline == fork.from.timeline {
+            return Some(DisplacedPrimary { copy: last.copy.clone(), min_offset: self.max_offset });
+        }
+        self.displaced_primary.clone().filter(|_| last.from == fork.from)
+    }
+
+    /// Returns true if the promotions that have displaced this copy have all failed. No client has
+    /// seen their timelines, so its further log contradicts nothing.
+    pub(super) fn may_resume_as_primary(&self, name: &CopyName, position: Position) -> bool {
+        let Some((fork, displaced)) = self.latest_fork().zip(self.displaced_primary.as_ref())
+        else {
+            return false;
+        };
+        let report = self.copies.get(&fork.copy).map(|copy| &copy.report);
+        self.primary_demoted
+            && report.is_some_and(|report| report.unused_timeline == Some(fork.timeline))
+            && self.max_offset == fork.from.offset
+            && displaced.copy == *name
+            && position.timeline == fork.from.timeline
+            && position.offset >= displaced.min_offset
+    }
+}
 
 /// Consecutive promotions from one position, none of which was seen to take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

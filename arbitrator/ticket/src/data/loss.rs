@@ -344,7 +344,7 @@ impl ReplicationState {
             Some(Lineage::Unrelated) => PromotionBlocker::UnrelatedHistory,
             Some(Lineage::Diverged { shared_offset, extra_writes })
                 if rules::d8_refuses_to_promote_diverged_copy()
-                    && !self.extends_unused_fork(position) =>
+                    && !self.may_resume_as_primary(name, position) =>
             {
                 PromotionBlocker::Diverged {
                     extra_writes: self.amount_in_store_unit(extra_writes),
@@ -385,18 +385,6 @@ impl ReplicationState {
             | PromotionBlocker::TooFarBehind { loss, .. } => Ok(Some(loss)),
             _ => Ok(None),
         }
-    }
-
-    /// Returns true if `position` continues the history from which a failed promotion has forked.
-    /// No client has seen the new timeline, so such a copy contradicts nothing (D8).
-    fn extends_unused_fork(&self, position: Position) -> bool {
-        self.latest_fork().is_some_and(|fork| {
-            let report = self.copies.get(&fork.copy).map(|copy| &copy.report);
-            self.primary_demoted
-                && report.is_some_and(|report| report.unused_timeline == Some(fork.timeline))
-                && self.max_offset == fork.from.offset
-                && position.timeline == fork.from.timeline
-        })
     }
 
     /// Used before the first promotion, when there is no history to compare with. A copy of unknown

@@ -41,6 +41,7 @@ pub use crate::rules::{
     b1_may_write_alone, b2_offset_when_alone, b3_keeps_confirmation, b4_may_thaw,
 };
 pub use amount::{LogAmount, MaxLoss, ParseAmountError, Unit};
+pub use attempt::DisplacedPrimary;
 pub use loss::{Certainty, Lineage, Loss, PromotionBlocker};
 pub use maintenance::Maintenance;
 pub use manager::{
@@ -189,6 +190,7 @@ pub struct ReplicationState {
     /// The newest promotions, oldest first. The last one names the primary.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_TIMELINE_FORKS }>")]
     pub forks: Vec<TimelineFork>,
+    pub displaced_primary: Option<DisplacedPrimary>,
     /// The greatest timeline that any copy was seen on.
     pub max_timeline: u32,
     /// The furthest offset along the primary's history that any copy has reported since the latest
@@ -665,6 +667,7 @@ impl ReplicationState {
                 copy.tainted |= other != name && !self.system_id.is_empty();
             });
         }
+        self.displaced_primary = self.primary_displaced_by(fork);
         if self.forks.len() >= limits::MAX_TIMELINE_FORKS {
             self.forks.remove(0);
         }

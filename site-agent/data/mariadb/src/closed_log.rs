@@ -67,21 +67,24 @@ impl ClosedLogProbe {
 }
 
 impl Mariadb {
-    /// Adds the probe's result to `status`, and records the hole, which a restart would hide.
+    /// Adds the probe's result to `status`, and records a hole in the log. A restart would hide a
+    /// closed log, and would make a reset one look like a backup without its logs.
     ///
-    /// The hole in a standby's log matters only to a third copy, which could stream across it.
     /// If the record cannot be written, `status` has it all the same.
-    pub(crate) async fn record_closed_log(&self, status: &mut ServerStatus) -> Result<()> {
+    pub(crate) async fn record_log_hole(&self, status: &mut ServerStatus) -> Result<()> {
         status.is_log_closed |= self.process.borrow().closed_log.scan.state().warning.is_some();
-        if !status.is_log_closed || (!status.owns_timeline && self.spec.other_copies().count() < 2)
+        let is_new = !status.has_recorded_hole();
+        let is_reset = is_new && status.owns_timeline && status.was_log_reset();
+        if (is_new && status.is_log_closed)
+            || (is_reset && (!status.is_read_only || self.may_be_promoted().await?))
         {
-            return Ok(());
+            let created_at = status.log_created_at.unwrap_or(0);
+            let record =
+                status.log_record.get_or_insert(LogRecord { created_at, ..LogRecord::default() });
+            record.has_hole = true;
+            self.write_log_record(record.clone()).await?;
         }
-        let record = status.log_record.get_or_insert_with(LogRecord::default);
-        if std::mem::replace(&mut record.needs_renumbering, true) {
-            return Ok(());
-        }
-        self.write_log_record(record.clone()).await
+        Ok(())
     }
 
     /// Returns whether the log is closed. Fails if a stop would erase the evidence of its hole.

@@ -207,7 +207,7 @@ impl Mariadb {
         });
         (status.log_record, status.log_created_at) = (log_record, log_created_at.await?);
         // The disk may have closed the log, and the poll must report that all the same.
-        let _ = Box::pin(self.record_closed_log(&mut status)).await;
+        let _ = Box::pin(self.record_log_hole(&mut status)).await;
         Ok(status)
     }
 

@@ -205,11 +205,16 @@ impl Mariadb {
 
     async fn begin_timeline(&self, session: &mut Session, timeline: u32) -> Result<()> {
         acquire_lock(session).await?;
-        let status = self.read_status(session).await?;
+        let mut status = self.read_status(session).await?;
         ensure!(status.source.is_none(), "it still follows another server");
         status.ensure_no_errant_connection()?;
         ensure!(!status.has_filter, FILTER_PROBLEM);
         ensure!(!status.is_log_closed, CLOSED_LOG_PROBLEM);
+        if status.has_recorded_hole() && !status.owns_timeline {
+            // A copy that is further behind would stream across the hole.
+            self.restart_log(session, &status.newest_position().encode(), 0).await?;
+            status = self.read_status(session).await?;
+        }
         if !self.renumber_reset_log(session, &status).await? {
             let created_at = status.log_created_at.unwrap_or(0);
             let mut record = LogRecord { created_at, ..LogRecord::default() };
@@ -343,19 +348,28 @@ impl Mariadb {
             return Ok(false);
         }
         let record = status.log_record.clone().unwrap_or_default();
-        self.write_log_record(LogRecord { needs_renumbering: true, ..record }).await?;
+        self.write_log_record(LogRecord { has_hole: true, ..record }).await?;
         let start = Gtid { domain: status.domain, server_id: status.server_id, sequence }.encode();
         // The server would also accept a standby that is exactly at its own old replica position.
         session.run(&[&format!("set global gtid_slave_pos = '{start}'")]).await?;
         let is_locked = session.try_for(Duration::from_secs(1), READ_LOCK).await?;
         ensure!(is_locked, "a long write delays the repair after RESET MASTER");
+        self.restart_log(session, &start, sequence).await?;
+        session.run(&["unlock tables"]).await.map(|_| true)
+    }
+
+    /// Erases the log, and continues it after the GTIDs in `start`. Nothing may write meanwhile.
+    async fn restart_log(
+        &self,
+        session: &mut Session,
+        start: &str,
+        base_offset: u64,
+    ) -> Result<()> {
         session
             .run(&["reset master", &format!("set global gtid_binlog_state = '{start}'")])
             .await?;
         session.end_sessions(LOG_SENDERS).await?;
         let created_at = self.read_status(session).await?.log_created_at.unwrap_or(0);
-        let record = LogRecord { created_at, base_offset: sequence, ..LogRecord::default() };
-        self.write_log_record(record).await?;
-        session.run(&["unlock tables"]).await.map(|_| true)
+        self.write_log_record(LogRecord { created_at, base_offset, ..LogRecord::default() }).await
     }
 }

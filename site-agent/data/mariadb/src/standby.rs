@@ -90,15 +90,13 @@ impl Mariadb {
             session.run(&[&format!("stop slave {name} sql_thread")]).await?;
         }
         let status = self.read_status(session).await?;
-        let position = status.position();
+        let (position, newest) = (status.position(), status.newest_position().clone());
         let source = status.source.context("somebody has removed its source")?;
         let last_offset = if position.timeline == 0 {
             0
         } else if source.is_applying && source.uses_gtid {
             source.received.offset()
         } else {
-            let is_log_newer = status.logged.offset() > status.applied.offset();
-            let newest = if is_log_newer { status.logged } else { status.applied };
             let scan = scan_relay_log(session, &name, newest).await?;
             if let Some(first) = scan.first_unapplied
                 && !source.is_applying

@@ -196,8 +196,8 @@ pub(crate) struct LogRecord {
     pub created_at: u32,
     /// The offset at which the renumbered log begins, or 0.
     pub base_offset: u64,
-    /// The log has a hole, and its renumbering is not complete.
-    pub needs_renumbering: bool,
+    /// The log lacks transactions that the data has, and has not begun again yet.
+    pub has_hole: bool,
     /// A sequence number that each GTID domain has reached since then, if there were several.
     pub min_sequences: BTreeMap<u32, u64>,
 }
@@ -208,7 +208,7 @@ impl LogRecord {
         Some(Self {
             created_at: words.next()?.parse().ok()?,
             base_offset: words.next()?.parse().ok()?,
-            needs_renumbering: words.next()?.parse().ok()?,
+            has_hole: words.next()?.parse().ok()?,
             min_sequences: words
                 .filter_map(|word| word.split_once(':'))
                 .map(|(domain, sequence)| {
@@ -219,10 +219,10 @@ impl LogRecord {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let Self { created_at, base_offset, needs_renumbering, min_sequences } = self;
+        let Self { created_at, base_offset, has_hole, min_sequences } = self;
         let domains: Vec<_> =
             min_sequences.iter().map(|(domain, sequence)| format!("{domain}:{sequence}")).collect();
-        format!("{created_at} {base_offset} {needs_renumbering} {}\n", domains.join(" "))
+        format!("{created_at} {base_offset} {has_hole} {}\n", domains.join(" "))
     }
 
     /// Returns true if a power cut could still erase a new domain, which would then look deleted.
@@ -425,11 +425,19 @@ impl ServerStatus {
         self.timeline_start.max(self.log_record.as_ref().map_or(0, |record| record.base_offset))
     }
 
+    pub(crate) fn newest_position(&self) -> &GtidPosition {
+        if self.logged.offset() > self.applied.offset() { &self.logged } else { &self.applied }
+    }
+
+    pub(crate) fn has_recorded_hole(&self) -> bool {
+        self.log_record.as_ref().is_some_and(|record| record.has_hole)
+    }
+
     /// `RESET MASTER` begins the sequence numbers again, so they no longer tell what a standby has.
     /// `DELETE_DOMAIN_ID` lowers their sum, with the same effect.
-    fn was_log_reset(&self) -> bool {
+    pub(crate) fn was_log_reset(&self) -> bool {
         self.log_record.as_ref().is_some_and(|record| {
-            record.needs_renumbering
+            (record.has_hole && self.owns_timeline)
                 || record
                     .min_sequences
                     .iter()
@@ -444,9 +452,10 @@ impl ServerStatus {
     /// Returns the offset at which the log must go on, if the timeline's own primary has reset it.
     ///
     /// Commits do not wait during `RESET MASTER`, so only this copy surely has them all. It
-    /// therefore stays the primary.
+    /// therefore stays the primary. But a server that starts without its log may be a backup.
     pub(crate) fn offset_after_reset(&self) -> Option<u64> {
-        (self.owns_timeline && self.was_log_reset())
+        let is_witnessed = !self.is_read_only || self.has_recorded_hole();
+        (self.owns_timeline && is_witnessed && self.was_log_reset())
             .then(|| self.min_offset().saturating_add(RESET_GAP).max(self.logged.offset()))
     }
 

@@ -44,6 +44,9 @@ fn position_counts_only_what_the_copy_surely_has() {
         ("RESET MASTER", "", "created=8;logged=0-1-20", 3, 10 + RESET_GAP),
         ("RESET MASTER TO 5", "", "created=;logged=", 3, 10 + RESET_GAP),
         ("interrupted repair", "", "record=7 0 true", 3, 10 + RESET_GAP),
+        ("reset and demoted", "", "read_only=1;record=7 0 true;created=8", 3, 10 + RESET_GAP),
+        ("backup without its log", "", "read_only=1;created=8;logged=", 0, 10),
+        ("hole at a standby", STANDBY, "record=7 0 true", 3, 49),
         ("second reset", "", "record=6 500 false", 3, 500 + RESET_GAP),
         ("two domains", "", "logged=0-1-50,1-1-2", 3, 52),
         ("deleted domain", "", "record=7 0 false 1:2", 3, 10 + RESET_GAP),
@@ -101,7 +104,7 @@ fn standby_is_synchronous_only_with_a_current_proof() {
 #[test]
 fn closed_log_refuses_a_move_but_not_a_failover() {
     for (changes, warning_count, has_problem) in
-        [("File=a.1", 0, false), ("", 1, false), ("record=7 0 true", 0, true)]
+        [("File=a.1", 0, false), ("", 1, false), ("record=7 0 true;own_id=1", 0, true)]
     {
         let observation = observe(&format!("{STANDBY};log=a;{changes}")).unwrap();
         assert_eq!(observation.warnings.len(), warning_count, "{changes}");

@@ -16,9 +16,7 @@ fn ledger_accepts_only_the_latest_timeline_as_unused() {
         ("another copy", "c", Some(3), 200, (2, 200), false),
         ("before the fork", "a", Some(3), 199, (2, 200), false),
         ("a lagging standby", "a", Some(3), 200, (2, 199), false),
-        ("ahead of the fork", "a", Some(3), 200, (2, 320), true),
-        ("ahead of a used fork", "a", None, 200, (2, 320), false),
-        ("ahead on an older timeline", "a", Some(3), 200, (1, 320), false),
+        ("a standby beyond the fork", "a", Some(3), 200, (2, 320), false),
         ("a replicated write", "a", Some(3), 200, (3, 201), false),
     ] {
         let (mut fixture, _) = synchronous_fixture(&parse_name("b"));
@@ -31,6 +29,30 @@ fn ledger_accepts_only_the_latest_timeline_as_unused() {
             CopyReport { unused_timeline, ..standby_report() },
         );
         assert_eq!(fixture.promote("b", other.0, other.1).is_ok(), may_take_over, "{case}");
+    }
+}
+
+#[test]
+fn displaced_primary_resumes_only_with_its_whole_log_and_an_unused_fork() {
+    for (case, attempts, is_unused, offset, may_resume) in [
+        ("one attempt", 1, true, 320, true),
+        ("more attempts than forks", 70, true, 320, true),
+        ("the fork may be in use", 1, false, 320, false),
+        ("less than it has reported", 2, true, 250, false),
+    ] {
+        let mut fixture = ReplicationFixture::new(0);
+        fixture.promote("a", 1, 100).unwrap();
+        fixture.report_standby("b", 2, 100);
+        fixture.report_primary("a", 2, 100, &["b"]);
+        fixture.report_standby("b", 2, 200);
+        fixture.0.max_offset = 300; // a has reported commits that still wait for b
+        for _ in 0..attempts {
+            fixture.promote("b", 2, 200).unwrap();
+        }
+        let unused_timeline = is_unused.then_some(2 + attempts);
+        fixture.report_position("b", 2, 200, CopyReport { unused_timeline, ..standby_report() });
+        fixture.report_standby("a", 2, offset);
+        assert_eq!(fixture.promote("a", 2, offset).is_ok(), may_resume, "{case}");
     }
 }
 

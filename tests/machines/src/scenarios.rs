@@ -23,6 +23,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "mariadb-closed-log",
     "mariadb-feed",
     "valkey-accidents",
+    "valkey-scripts",
     "patroni-accidents",
     "patroni-backups",
     "patroni-lost-disk",
@@ -135,6 +136,10 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     (
         "valkey-accidents",
         &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-accidents.md"],
+    ),
+    (
+        "valkey-scripts",
+        &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-scripts.md"],
     ),
     ("mariadb-accidents", &["tests/machines/pages/mariadb-accidents.md"]),
     ("mariadb-closed-log", &[MARIADB_PAGE, "tests/machines/pages/mariadb-closed-log.md"]),

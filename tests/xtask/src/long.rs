@@ -204,7 +204,11 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 .arg(cx.target_path(image))
                 .arg("valkey-server"),
         )?;
-        parts::run_machine_tests_with_image(cx, image, &["pages", "valkey-accidents"])?;
+        parts::run_machine_tests_with_image(
+            cx,
+            image,
+            &["pages", "valkey-accidents", "valkey-scripts"],
+        )?;
         parts::run_machine_tests_with_image(cx, image, &["day", "--dba", "--seed", &seed, "valkey"])
     })
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB]),

@@ -458,6 +458,9 @@ impl Driver for Patroni {
         self.directory.reveal().await?;
         self.cancel_promotion().await?;
         let _ = self.restore_base_config().await; // the start reports what remains
+        // A power cut can blank the file. Patroni may be about to replace any other content.
+        let is_blank = |content: &[u8]| content.iter().all(|byte| *byte == 0);
+        self.server().remove_lock_file_if_stopped(is_blank).await?;
         if self.server().is_marked_standby() && !self.server().is_running().await? {
             let _ = self.server().forbid_commits().await; // saves `follow` a reload
         }

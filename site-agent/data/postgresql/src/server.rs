@@ -113,6 +113,23 @@ impl LocalServer {
         self.helper.is_running(&self.directory).await
     }
 
+    /// Removes `postmaster.pid` if `is_stale` accepts its content. Returns false if a server runs.
+    pub async fn remove_lock_file_if_stopped(
+        &self,
+        is_stale: impl FnOnce(&[u8]) -> bool,
+    ) -> Result<bool> {
+        let path = self.directory.join("postmaster.pid");
+        let content = fs::read(&path).ok();
+        if self.is_running().await? {
+            return Ok(false);
+        }
+        // A changed file belongs to a server that somebody else is starting.
+        if content.as_deref().is_some_and(is_stale) && content == fs::read(&path).ok() {
+            remove_file(&path).await?;
+        }
+        Ok(true)
+    }
+
     /// Returns true if the postmaster shuts down, is stopped by a signal, or waits for a disk. A
     /// login would tell that too, but it starts a process.
     pub(crate) fn is_postmaster_blocked(&self) -> bool {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Postgresql;
 use crate::control::{ClusterState, LIMITS, Limits, PostmasterStatus, limits_above};
-use crate::server::{LocalServer, remove_file};
+use crate::server::LocalServer;
 use crate::session::Session;
 
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(6);
@@ -147,15 +147,9 @@ impl Postgresql {
     /// The standby follows nobody at first.
     pub(crate) async fn start_standby(&self) -> Result<()> {
         let server = &self.server;
-        let lock_file = server.directory.join("postmaster.pid");
-        let old_lock = std::fs::read(&lock_file).ok();
-        if server.is_running().await? {
+        // After a reboot, another process may have the number in the file.
+        if !server.remove_lock_file_if_stopped(|_| true).await? {
             return Ok(());
-        }
-        // A changed file belongs to a server that somebody else is starting.
-        if old_lock.is_some() && old_lock == std::fs::read(&lock_file).ok() {
-            // After a reboot, another process may have the number in this file.
-            remove_file(&lock_file).await?;
         }
         let config_file = &self.params.config_file;
         ensure!(

@@ -5,6 +5,7 @@
 mod clean_shutdown;
 mod config_files;
 mod replication;
+mod scripts;
 mod session;
 mod settings;
 mod setup;
@@ -26,14 +27,15 @@ use nix::unistd::{AccessFlags, access};
 use redis::Cmd;
 use tierce_driver_api::tools::{blocking, is_same_file, run, wait_until, write_file};
 use tierce_driver_api::{
-    Context as _, DetachOutcome, Driver, HelperClient, Peer, Profile, Result, SavedData, StoreSpec,
-    Urgency, async_trait, bail, ensure,
+    Context as _, DetachOutcome, Driver, HelperClient, NoticeQueue, Peer, Profile, Result,
+    SavedData, StoreSpec, Urgency, async_trait, bail, ensure,
 };
 use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config_files::ConfigFiles;
+use crate::scripts::SCRIPT_WARNING;
 use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
 use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
 pub use crate::setup::set_up;
@@ -84,6 +86,9 @@ pub struct Valkey {
     write_refusal: Cell<Option<WriteRefusal>>,
     /// The primary's count of full synchronizations at the first `follow` since the stream ended.
     initial_sync_count: Cell<Option<u64>>,
+    /// The first of the consecutive polls that a script has refused.
+    blocked_since: Cell<Option<Instant>>,
+    notices: NoticeQueue,
 }
 
 impl Valkey {
@@ -268,11 +273,14 @@ impl Driver for Valkey {
             primary_max_memory: Cell::new(None),
             write_refusal: Cell::new(None),
             initial_sync_count: Cell::new(None),
+            blocked_since: Cell::new(None),
+            notices: NoticeQueue::default(),
         })
     }
 
     async fn observe(&self) -> Result<StoreObservation> {
         let mut observation = StoreObservation::default();
+        let blocked_since = self.blocked_since.take().unwrap_or_else(Instant::now);
         match self.query_local().await {
             Ok((session, status)) => {
                 // After a failure, the position stays unknown until a later observation.
@@ -287,6 +295,12 @@ impl Driver for Valkey {
                     Ok(None) => {}
                     Err(error) => observation.problem = Some(format!("{error:#}")),
                 }
+            }
+            Err(error) if is_running_script(&error) => {
+                self.blocked_since.set(Some(blocked_since));
+                let _ = self.kill_script_at_standby(blocked_since).await; // the warning stays
+                observation.health = StoreHealth::Busy;
+                observation.warnings.insert(WarningKind::Other, SCRIPT_WARNING.to_owned());
             }
             Err(error) if is_busy(&error) => observation.health = StoreHealth::Busy,
             Err(error) if is_not_listening(&error) && !self.is_running().await? => {
@@ -304,6 +318,10 @@ impl Driver for Valkey {
             Err(error) => return Err(error),
         }
         Ok(observation)
+    }
+
+    fn take_notices(&self) -> Vec<String> {
+        self.notices.take()
     }
 
     async fn check(&self) -> Result<Vec<String>> {
@@ -490,9 +508,7 @@ impl Driver for Valkey {
                 bail!(error);
             }
             if let Some(session) = &*self.session.lock().await {
-                // The server refuses both for a script that has written.
-                let kills = ["SCRIPT KILL", "FUNCTION KILL"].map(|words| command(words, &[]));
-                let _ = session.send(&kills).await;
+                session.kill_script().await;
             }
             sleep(RETRY_INTERVAL).await;
             if is_busy(&error) && !is_running_script(&error) {

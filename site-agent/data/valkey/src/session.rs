@@ -72,6 +72,20 @@ impl Session {
         let _ = self.send(&[command("CLIENT UNPAUSE", &[])]).await;
     }
 
+    /// Unlike `INFO` and `ROLE`, this gets an answer while a script runs.
+    pub(crate) async fn is_replica(&self) -> Result<bool> {
+        let mut fields: BTreeMap<String, Value> =
+            command("HELLO", &[]).query_async(&mut self.0.clone()).await?;
+        Ok(fields.remove("role") == Some(Value::BulkString(b"replica".to_vec())))
+    }
+
+    /// Returns true if it has ended a script or a function. The server spares one that has written.
+    pub(crate) async fn kill_script(&self) -> bool {
+        let kills = ["SCRIPT KILL", "FUNCTION KILL"].map(|words| command(words, &[]));
+        let replies = self.exchange(&kills).await.unwrap_or_default();
+        replies.into_iter().any(|reply| reply.extract_error().is_ok())
+    }
+
     /// Checks the commands without running them.
     pub(crate) async fn find_forbidden_command(
         &self,

@@ -15,7 +15,7 @@ pub(crate) const SCRIPT_WARNING: &str = "a script blocks it; type SCRIPT KILL or
     If it has written, wait, or give up unreplicated writes with SHUTDOWN NOSAVE";
 
 impl Valkey {
-    /// Call this at each poll that a script has refused. `blocked_since` is the first of them.
+    /// Call this at each poll that a script has refused. The first began at `blocked_since`.
     pub(crate) async fn kill_script_at_standby(&self, blocked_since: Instant) -> Result<()> {
         if blocked_since.elapsed() < MAX_STANDBY_BLOCK_TIME {
             return Ok(());

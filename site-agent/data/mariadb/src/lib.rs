@@ -54,6 +54,8 @@ use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_add
 pub use crate::setup::set_up;
 use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
 
+const STOP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Lists the process ids of the server that was promoted last.
 const PROMOTED_FILE: &str = "tierce.promoted";
 const LOG_RECORD_FILE: &str = "tierce.binlog";
@@ -280,8 +282,14 @@ impl Mariadb {
         .await
     }
 
+    /// Kills a server that does not answer, because SIGTERM during its start can hang it for good.
     async fn stop_server(&self) -> Result<()> {
-        self.helper.signal_server(&self.settings.directory, Signal::SIGTERM).await?;
+        let signal = match tokio::time::timeout(STOP_LOGIN_TIMEOUT, self.take_session()).await {
+            Ok(Err(error)) if is_not_listening(&error) => Signal::SIGKILL,
+            Ok(_) => Signal::SIGTERM,
+            Err(_) => Signal::SIGKILL,
+        };
+        self.helper.signal_server(&self.settings.directory, signal).await?;
         let has_stopped = async || Ok(!self.is_running().await?);
         ensure!(wait_until(Duration::from_mins(10), has_stopped).await?, "MariaDB does not stop");
         Ok(())

@@ -21,12 +21,11 @@ impl Valkey {
             return Ok(());
         }
         let kept = self.session.lock().await.clone();
-        let session = match kept {
-            Some(session) => session,
-            None => {
-                let password = self.password().await?;
-                Session::connect(&self.settings.local_address(), Some(&password)).await?
-            }
+        let session = if let Some(session) = kept {
+            session
+        } else {
+            let password = self.password().await?;
+            Session::connect(&self.settings.local_address(), Some(&password)).await?
         };
         if session.is_replica().await? && session.kill_script().await {
             self.notices.push("ended a script that had blocked this standby".to_owned());

@@ -75,8 +75,9 @@ impl Mariadb {
         status.is_log_closed |= self.process.borrow().closed_log.scan.state().warning.is_some();
         let is_new = !status.has_recorded_hole();
         let is_reset = is_new && status.owns_timeline && status.was_log_reset();
+        // A server that Tierce has not promoted may be a backup, even if it is writable.
         if (is_new && status.is_log_closed)
-            || (is_reset && (!status.is_read_only || self.may_be_promoted().await?))
+            || (is_reset && self.was_promoted().await?.unwrap_or(!status.is_read_only))
         {
             let created_at = status.log_created_at.unwrap_or(0);
             let record =

@@ -49,7 +49,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, ClosedLogProbe};
 use crate::foreign::DomainCheck;
-use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
+use crate::session::{
+    AWAITS_STANDBY, DUMP_PROBLEMS, Session, io_error_kind, is_busy, is_not_listening,
+};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
 use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
@@ -282,10 +284,11 @@ impl Mariadb {
         .await
     }
 
-    /// Kills a server that does not answer, because SIGTERM during its start can hang it for good.
+    /// Shuts the server down, or kills it if it does not answer. SIGTERM during its start can hang
+    /// it for good.
     async fn stop_server(&self) -> Result<()> {
         let signal = match tokio::time::timeout(STOP_LOGIN_TIMEOUT, self.take_session()).await {
-            Ok(Err(error)) if is_not_listening(&error) => Signal::SIGKILL,
+            Ok(Err(error)) if io_error_kind(&error).is_some() => Signal::SIGKILL,
             Ok(_) => Signal::SIGTERM,
             Err(_) => Signal::SIGKILL,
         };
@@ -362,7 +365,7 @@ impl Driver for Mariadb {
                 format!("cannot read {}; for a new standby, create it empty", directory.display())
             })?;
             observation.role = entries.next().map_or(CopyRole::Empty, |_| CopyRole::Stopped);
-        } else if is_not_listening(&error) && !self.may_be_promoted().await? {
+        } else if is_not_listening(&error) && self.was_promoted().await? == Some(false) {
             observation.role = CopyRole::Starting;
         } else {
             return Err(error);

@@ -63,27 +63,29 @@ pub(crate) async fn end_blocking_seeds(session: &mut Session) -> Result<()> {
     session.kill_sessions(&seeds).await.map(drop)
 }
 
-/// Takes the text of `PROMOTED_FILE`. An incomplete one may mean any process.
-pub(crate) fn may_list_any(marker: &str, pids: &[i32]) -> bool {
-    let may_match = |word: &str| word.parse::<i32>().ok().is_none_or(|pid| pids.contains(&pid));
-    marker.strip_suffix('\n').is_none_or(|line| line.split(' ').any(may_match))
+/// Takes the text of `PROMOTED_FILE`. Returns `None` if that is incomplete.
+pub(crate) fn lists_any(marker: &str, pids: &[i32]) -> Option<bool> {
+    let words = marker.strip_suffix('\n')?.split(' ');
+    let listed: Vec<i32> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+    Some(listed.iter().any(|pid| pids.contains(pid)))
 }
 
 impl Mariadb {
-    /// Returns false if no promotion has begun in the running server, whoever has started it.
-    pub(crate) async fn may_be_promoted(&self) -> Result<bool> {
+    /// Returns whether a promotion has begun in the running server, whoever has started it.
+    /// `None` means unknown.
+    pub(crate) async fn was_promoted(&self) -> Result<Option<bool>> {
         let pids = self.helper.server_pids(&self.settings.directory).await?;
         let marker = self.settings.directory.join(PROMOTED_FILE);
         blocking(move || match std::fs::read_to_string(marker) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            text => Ok(may_list_any(&text?, &pids)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(false)),
+            text => Ok(lists_any(&text?, &pids)),
         })
         .await
     }
 
     /// A missing socket file is no proof, because somebody may have deleted it.
     pub(crate) async fn is_starting_read_only(&self) -> bool {
-        matches!(self.may_be_promoted().await, Ok(false))
+        matches!(self.was_promoted().await, Ok(Some(false)))
             && self.helper.runs_without_listener().await
             && self.settings.read_options().await.is_ok_and(|next| next.starts_as_standby())
     }
@@ -212,7 +214,7 @@ impl Mariadb {
         ensure!(!status.is_log_closed, CLOSED_LOG_PROBLEM);
         if status.has_recorded_hole() && !status.owns_timeline {
             // A copy that is further behind would stream across the hole.
-            self.restart_log(session, &status.newest_position().encode(), 0).await?;
+            self.reset_binary_log(session, &status.newest_position().encode(), 0).await?;
             status = self.read_status(session).await?;
         }
         if !self.renumber_reset_log(session, &status).await? {
@@ -354,12 +356,12 @@ impl Mariadb {
         session.run(&[&format!("set global gtid_slave_pos = '{start}'")]).await?;
         let is_locked = session.try_for(Duration::from_secs(1), READ_LOCK).await?;
         ensure!(is_locked, "a long write delays the repair after RESET MASTER");
-        self.restart_log(session, &start, sequence).await?;
+        self.reset_binary_log(session, &start, sequence).await?;
         session.run(&["unlock tables"]).await.map(|_| true)
     }
 
     /// Erases the log, and continues it after the GTIDs in `start`. Nothing may write meanwhile.
-    async fn restart_log(
+    async fn reset_binary_log(
         &self,
         session: &mut Session,
         start: &str,

@@ -88,7 +88,7 @@ pub(crate) fn has_code(error: &Error, codes: &[u16]) -> bool {
     error.downcast_ref::<ServerError>().is_some_and(|error| codes.contains(&error.code))
 }
 
-fn io_error_kind(error: &Error) -> Option<ErrorKind> {
+pub(crate) fn io_error_kind(error: &Error) -> Option<ErrorKind> {
     error.downcast_ref().map(std::io::Error::kind)
 }
 

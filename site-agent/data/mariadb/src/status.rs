@@ -437,11 +437,14 @@ impl ServerStatus {
     /// `DELETE_DOMAIN_ID` lowers their sum, with the same effect.
     pub(crate) fn was_log_reset(&self) -> bool {
         self.log_record.as_ref().is_some_and(|record| {
-            (record.has_hole && self.owns_timeline)
-                || record
-                    .min_sequences
-                    .iter()
-                    .any(|(&domain, &minimum)| self.logged.last_in(domain).sequence < minimum)
+            if record.has_hole {
+                // A standby's promotion erases such a log, and may have been interrupted.
+                return self.owns_timeline;
+            }
+            record
+                .min_sequences
+                .iter()
+                .any(|(&domain, &minimum)| self.logged.last_in(domain).sequence < minimum)
                 || self.log_created_at.is_some_and(|time| time != record.created_at)
                 || (self.owns_timeline
                     && !self.is_read_only
@@ -454,8 +457,7 @@ impl ServerStatus {
     /// Commits do not wait during `RESET MASTER`, so only this copy surely has them all. It
     /// therefore stays the primary. But a server that starts without its log may be a backup.
     pub(crate) fn offset_after_reset(&self) -> Option<u64> {
-        let is_witnessed = !self.is_read_only || self.has_recorded_hole();
-        (self.owns_timeline && is_witnessed && self.was_log_reset())
+        (self.owns_timeline && self.has_recorded_hole())
             .then(|| self.min_offset().saturating_add(RESET_GAP).max(self.logged.offset()))
     }
 
@@ -527,7 +529,9 @@ impl ServerStatus {
         } else if self.was_log_reset() && self.is_log_closed {
             Some(CLOSED_LOG_PROBLEM)
         } else if self.was_log_reset() {
-            Some("RESET MASTER, a deleted GTID domain or an error has left a hole in its log")
+            Some(
+                "its log has a hole from RESET MASTER, missing files, a deleted domain or an error",
+            )
         } else if self.is_read_only
             && self.timeline_start > 0
             && self.logged.offset() >= self.timeline_start

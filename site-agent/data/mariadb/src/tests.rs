@@ -2,22 +2,22 @@ use tierce_tests::fuzz;
 use tierce_ticket::data::{CommitWait, Position, StoreHealth, StoreObservation};
 
 use crate::foreign::Connections;
-use crate::primary::may_list_any;
+use crate::primary::lists_any;
 use crate::rejoin::begins_transaction;
 use crate::settings::{Options, split_address};
 use crate::status::{
     Columns, CopyRowCache, GtidPosition, LogRecord, RESET_GAP, RelayLogScan, ServerStatus,
 };
 
-/// A synchronous primary. `record` and `created` stand for the files, and `|` separates rows.
+/// A synchronous primary. `record`, `created` and `promoted` stand for files. `|` separates rows.
 const PRIMARY: &str = "read_only=0;own_id=1;domain=0;logged=0-1-50;applied=0-2-9;committing=0;\
     identity=ab-cd;timeline=3;began=10;server=1;proof=3-10-0-0;locked=0;Threads_connected=3;\
     max_connections=9;semi_sync=1;has_no_fallback=1;waits_after_sync=1;\
     Rpl_semi_sync_master_status=ON;\
     Rpl_semi_sync_master_clients=1;Rpl_semi_sync_master_no_times=0;Rpl_semi_sync_master_no_tx=0;\
-    Host=rome;caught_up=1;record=7 0 false;created=7";
+    Host=rome;caught_up=1;record=7 0 false;created=7;promoted=1";
 const STANDBY: &str = "read_only=1;own_id=2;semi_sync=0;applied=0-1-49;Connection_name=rome;\
-    Slave_SQL_Running=Yes;Gtid_IO_Pos=0-1-60";
+    Slave_SQL_Running=Yes;Gtid_IO_Pos=0-1-60;promoted=0";
 
 fn parse_columns(text: &str) -> Columns {
     let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
@@ -29,6 +29,9 @@ fn observe(changes: &str) -> Option<StoreObservation> {
     let mut status = ServerStatus::parse(&columns).ok()?;
     status.log_record = LogRecord::parse(columns.text("record"));
     status.log_created_at = columns.number("created").ok();
+    if columns.text("promoted") == "1" && status.was_log_reset() {
+        status.log_record.as_mut()?.has_hole = true; // as `record_log_hole` does
+    }
     status.was_filtered = status.may_have_skipped_events(|name| name == "rome");
     Some(status.to_observation(&[&"rome".parse().unwrap()]))
 }
@@ -45,8 +48,10 @@ fn position_counts_only_what_the_copy_surely_has() {
         ("RESET MASTER TO 5", "", "created=;logged=", 3, 10 + RESET_GAP),
         ("interrupted repair", "", "record=7 0 true", 3, 10 + RESET_GAP),
         ("reset and demoted", "", "read_only=1;record=7 0 true;created=8", 3, 10 + RESET_GAP),
-        ("backup without its log", "", "read_only=1;created=8;logged=", 0, 10),
+        ("backup without its log", "", "promoted=0;read_only=1;created=8;logged=", 0, 10),
+        ("made writable by hand", "", "promoted=0;created=8;logged=", 0, 10),
         ("hole at a standby", STANDBY, "record=7 0 true", 3, 49),
+        ("interrupted erasure", STANDBY, "record=7 0 true;created=8;logged=", 3, 49),
         ("second reset", "", "record=6 500 false", 3, 500 + RESET_GAP),
         ("two domains", "", "logged=0-1-50,1-1-2", 3, 52),
         ("deleted domain", "", "record=7 0 false 1:2", 3, 10 + RESET_GAP),
@@ -341,9 +346,12 @@ fn fuzzed_answers_never_acknowledge_beyond_the_position() {
 }
 
 #[test]
-fn restarted_server_is_not_promoted_unless_marker_is_incomplete() {
-    assert!(!may_list_any("361\n", &[839]));
-    for marker in ["839\n", "361 839\n", "", "\n", "83"] {
-        assert!(may_list_any(marker, &[839]), "{marker:?}");
+fn only_a_complete_marker_tells_whether_the_server_was_promoted() {
+    assert_eq!(lists_any("361\n", &[839]), Some(false));
+    for marker in ["839\n", "361 839\n"] {
+        assert_eq!(lists_any(marker, &[839]), Some(true), "{marker:?}");
+    }
+    for marker in ["", "\n", "83"] {
+        assert_eq!(lists_any(marker, &[839]), None, "{marker:?}");
     }
 }

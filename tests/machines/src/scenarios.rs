@@ -31,6 +31,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "postgresql-hidden-faults",
     "postgresql-logins",
     "postgresql-pause",
+    "postgresql-slots",
     "stalled-disks",
     "unit-lifecycle",
     "unit-nodes",
@@ -131,6 +132,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ),
     ("postgresql-logins", &[POSTGRESQL_PAGE, "tests/machines/pages/postgresql-logins.md"]),
     ("postgresql-pause", &[POSTGRESQL_PAGE, "tests/machines/pages/postgresql-pause.md"]),
+    ("postgresql-slots", &[POSTGRESQL_PAGE, "tests/machines/pages/postgresql-slots.md"]),
     ("postgresql-accidents", &["tests/machines/pages/postgresql-accidents.md"]),
     ("postgresql-savepoints", &["tests/machines/pages/postgresql-savepoints.md"]),
     (

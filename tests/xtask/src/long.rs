@@ -244,6 +244,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "postgresql-hidden-faults",
                 "postgresql-logins",
                 "postgresql-pause",
+                "postgresql-slots",
             ],
         )
     })

@@ -47,6 +47,8 @@ crate::keywords! {
         Other = "other",
         /// A promotion would probably fail, so a planned move to this copy is refused.
         Promotion = "promotion",
+        /// This standby lacks a failover slot. A planned move waits for that, or is refused.
+        UnsyncedSlot = "unsynced-slot",
     }
 }
 

@@ -322,6 +322,7 @@ impl AgentSnapshot {
             let next = match kind {
                 WarningKind::Archive => remedy!("repair the archive; the server's log says why"),
                 WarningKind::Slot => remedy!("check that slot and its consumer at {copy}"),
+                WarningKind::UnsyncedSlot => remedy!("check that slot's consumer"),
                 WarningKind::PendingRestart => Tierce::DataRestart(&ticket.name).into(),
                 WarningKind::Promotion | WarningKind::Other => repair_remedy(copy),
             };
@@ -385,7 +386,7 @@ impl AgentSnapshot {
     pub(super) fn describe_move_risk(&self, ticket: &Ticket) -> Option<String> {
         let data = ticket.data.as_ref()?;
         let risks = data.copies.keys().flat_map(|copy| {
-            [WarningKind::Archive, WarningKind::Slot].map(|kind| {
+            [WarningKind::Archive, WarningKind::Slot, WarningKind::UnsyncedSlot].map(|kind| {
                 let warning = self.current_copy_report(data, copy)?.warnings.get(&kind)?;
                 Some(format!("at {copy}, {warning}"))
             })

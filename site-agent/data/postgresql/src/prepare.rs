@@ -58,8 +58,8 @@ impl Postgresql {
     /// Waits until each connected standby has a lasting copy of each failover slot.
     async fn wait_for_slots(&self, session: &Session) -> Result<()> {
         let slots = Slot::query_all(session).await?;
-        let failover: BTreeSet<_> =
-            slots.iter().filter(|slot| slot.is_failover).map(|slot| slot.name.clone()).collect();
+        let usable = slots.iter().filter(|slot| slot.is_failover && slot.retained_bytes.is_some());
+        let failover: BTreeSet<_> = usable.map(|slot| slot.name.clone()).collect();
         if failover.is_empty() {
             return Ok(());
         }

@@ -15,7 +15,8 @@ use crate::remote::RemoteServer;
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{END_BLOCKING_READERS, Session, quote_literal};
 use crate::slots::{
-    CAN_SYNC_SLOTS, Slot, SlotChange, SlotPolicy, SlotRole, awaited_slots, slot_name,
+    CAN_SYNC_SLOTS, Slot, SlotChange, SlotPolicy, SlotRole, USABLE_FAILOVER_SLOTS, awaited_slots,
+    slot_name,
 };
 use crate::startup::running_limits;
 use crate::synchronous::parse_names;
@@ -162,13 +163,13 @@ impl Postgresql {
             && let Some((_, upstream)) = parse_conninfo(&status.conninfo)
             && let Some(address) = self.spec.addresses.get(&upstream)
             && session.query_bool(CAN_SYNC_SLOTS).await?
-            && let Ok(names) =
-                self.peer_slots(address, "failover and not pg_is_in_recovery()").await
+            && let Ok(names) = self.peer_slots(address, USABLE_FAILOVER_SLOTS).await
         {
             policy.upstream_slots = names;
             self.has_upstream_slots.set(policy.find_unsynced(&slots).is_none());
         }
         self.set_warning(WarningKind::Slot, policy.warning(&slots));
+        self.set_warning(WarningKind::UnsyncedSlot, policy.sync_warning(&slots));
         apply_slot_changes(session, &policy.plan(&slots)).await?;
 
         let setting = "synchronized_standby_slots";

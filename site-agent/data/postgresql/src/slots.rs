@@ -15,6 +15,9 @@ use crate::session::{Session, quote_literal};
 pub(crate) const SLOT_PREFIX: &str = "tierce_";
 pub(crate) const CAN_SYNC_SLOTS: &str = "current_setting('wal_level') = 'logical'
     and current_setting('sync_replication_slots', true) is not null";
+/// A standby never copies an invalidated slot.
+pub(crate) const USABLE_FAILOVER_SLOTS: &str =
+    "failover and invalidation_reason is null and not pg_is_in_recovery()";
 
 /// A slot's name has at most 63 lower-case letters, digits and underscores.
 pub(crate) fn slot_name(copy: &CopyName) -> String {
@@ -143,10 +146,14 @@ impl SlotPolicy {
         self.upstream_slots.iter().find(|name| !is_synced(name))
     }
 
+    pub(crate) fn sync_warning(&self, slots: &[Slot]) -> Option<String> {
+        let is_streaming = self.role == SlotRole::StreamingStandby;
+        let temporary = slots.iter().find(|slot| is_streaming && slot.is_temporary);
+        let name = self.find_unsynced(slots).or(temporary.map(|slot| &slot.name))?;
+        Some(format!("the slot {name} would not survive a promotion yet"))
+    }
+
     pub(crate) fn warning(&self, slots: &[Slot]) -> Option<String> {
-        if let Some(name) = self.find_unsynced(slots) {
-            return Some(format!("the slot {name} {NOT_SYNCED}"));
-        }
         slots.iter().filter(|slot| !slot.is_own() && !self.must_drop(slot)).find_map(|slot| {
             let text = match self.role {
                 SlotRole::Primary if self.is_over_limit(slot) => {
@@ -156,7 +163,6 @@ impl SlotPolicy {
                 SlotRole::StreamingStandby if slot.is_orphan() => {
                     "has not followed the primary, and keeps log; drop it at this standby"
                 }
-                SlotRole::StreamingStandby if slot.is_temporary => NOT_SYNCED,
                 _ => return None,
             };
             Some(format!("the slot {} {text}", slot.name))
@@ -164,7 +170,6 @@ impl SlotPolicy {
     }
 }
 
-const NOT_SYNCED: &str = "would not survive a failover yet; its subscriber must catch up";
 pub(crate) const CANNOT_FOLLOW: &str =
     "would be lost at a move; it needs PostgreSQL 17 and the option failover";
 

@@ -215,6 +215,12 @@ impl Valkey {
             .or(is_denied.then_some("its data directory, or tierce/ in it, is not writable"))
             .or(self.is_password_stale.get().then_some(stale_password));
         observation.warnings.extend(obstacle.map(|text| (WarningKind::Promotion, text.to_owned())));
+        if status.role == CopyRole::Primary && status.requires_replicas && !status.is_write_blocked
+        {
+            let text =
+                "it refuses writes while standbys are missing; set min-replicas-to-write to 0";
+            observation.warnings.insert(WarningKind::Other, text.to_owned());
+        }
         if let Some(words) = self.forbidden_command.get() {
             let text = format!("a move may fail; allow the user default to run {words}");
             observation.warnings.insert(WarningKind::Other, text);

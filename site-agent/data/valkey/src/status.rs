@@ -163,6 +163,8 @@ pub(crate) struct ServerStatus {
     pub has_blocking_save_error: bool,
     /// `min-replicas-to-write` refuses all writes, even in the role of a primary.
     pub is_write_blocked: bool,
+    /// `min-replicas-to-write` is in force, with any number.
+    pub requires_replicas: bool,
     /// A manual `FAILOVER` pauses writes and refuses `REPLICAOF`. Once a replica has caught up,
     /// the server is a replica itself, and stays in this state while its login there fails.
     pub has_manual_failover: bool,
@@ -240,6 +242,9 @@ impl ServerStatus {
                 || (has_snapshot_error && stops_writes_on_save_error),
             is_write_blocked: parameter("min-replicas-to-write") == "999"
                 && parameter("min-replicas-max-lag") != "0",
+            requires_replicas: ["min-replicas-to-write", "min-replicas-max-lag"]
+                .into_iter()
+                .all(|name| !matches!(parameter(name), "" | "0")),
             has_manual_failover: matches!(
                 text("master_failover_state"),
                 "waiting-for-sync" | "failover-in-progress"

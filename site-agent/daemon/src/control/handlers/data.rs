@@ -8,7 +8,8 @@ use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::data::{
-    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy, StoreHealth,
+    ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy,
+    StoreHealth, WarningKind,
 };
 use tierce_ticket::ids::{CopyName, MemberName, TicketName};
 use tierce_ticket::registry::{ActiveGrant, Ownership};
@@ -190,7 +191,8 @@ impl RequestContext<'_> {
 
     /// Has the primary prepare a move to `to` (O5), for at most half of the client's wait. Fails
     /// unless a copy at `to` then reaches the primary's position, since the move would stop the
-    /// writes in vain (D4). Does nothing if the move would be refused anyway.
+    /// writes in vain (D4). That copy must also have each failover slot. Does nothing if the move
+    /// would be refused anyway.
     pub(super) async fn prepare_move(
         &self,
         name: &TicketName,
@@ -243,11 +245,21 @@ impl RequestContext<'_> {
             let facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
             let Some(CopyFacts { data, .. }) = facts.get(name.as_str()) else { break };
             target_offset = target_offset.or(Some(data.max_offset));
-            let copies = data.copies_at_sites([to]);
-            if copies.iter().any(|copy| data.reported_offset(copy) >= target_offset) {
+            let mut copies = data.copies_at_sites([to]);
+            copies.retain(|copy| data.reported_offset(copy) >= target_offset);
+            let slot_warning = copies.iter().find_map(|copy| {
+                let warning =
+                    data.copies.get(copy)?.report.warnings.get(&WarningKind::UnsyncedSlot);
+                Some(format!("at {copy}, {}", warning?))
+            });
+            if !copies.is_empty() && slot_warning.is_none() {
                 break;
             }
             if Instant::now() >= deadline {
+                if let Some(message) = slot_warning {
+                    let next = remedy!("let that slot's consumer catch up, or drop the slot");
+                    return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
+                }
                 let message = format!("the copy at {to} does not catch up with the primary");
                 let next = remedy!(
                     "look for a long statement, a lock or a pause at {to}, and try again; a \

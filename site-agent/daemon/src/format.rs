@@ -1,8 +1,9 @@
-//! Formats times and durations for operators.
+//! Formats times, durations and notes for operators.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
+use tierce_ticket::limits::MAX_NOTE_BYTES;
 
 /// Formats Unix milliseconds as RFC 3339. Zero means "never" and yields an empty string.
 pub(crate) fn format_utc(wall_ms: u64) -> String {
@@ -32,6 +33,12 @@ pub(crate) fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Truncates `reason` so that the whole note fits the length limit that other members enforce.
+pub(crate) fn format_truncated_note(prefix: &str, reason: &str, suffix: &str) -> String {
+    let max_len = MAX_NOTE_BYTES.saturating_sub(prefix.len() + suffix.len());
+    format!("{prefix}{}{suffix}", &reason[..reason.floor_char_boundary(max_len)])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -56,5 +63,12 @@ mod tests {
         ] {
             assert_eq!(format_duration(duration), text);
         }
+    }
+
+    #[test]
+    fn bounded_note_truncates_reason_and_keeps_suffix() {
+        let text = format_truncated_note("it failed: ", &"ü".repeat(300), "; next: tierce status");
+        assert!(text.len() <= MAX_NOTE_BYTES && text.ends_with("ü; next: tierce status"), "{text}");
+        assert_eq!(format_truncated_note("it failed: ", "no disk", ""), "it failed: no disk");
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::address_claims::ClaimOverrides;
 use crate::backend::ReloadError;
-use crate::format::format_utc;
+use crate::format::{format_truncated_note, format_utc};
 use crate::health::MissingPrerequisites;
 use crate::history::History;
 use crate::limits::MAX_RETAINED_ALARMS;
@@ -332,12 +332,6 @@ impl AgentState {
     }
 }
 
-/// Truncates `reason` so that the whole note fits the length limit that other members enforce.
-pub(crate) fn format_truncated_note(prefix: &str, reason: &str, suffix: &str) -> String {
-    let max_len = MAX_NOTE_BYTES.saturating_sub(prefix.len() + suffix.len());
-    format!("{prefix}{}{suffix}", &reason[..reason.floor_char_boundary(max_len)])
-}
-
 pub(crate) fn collect_ticket_names(registry: &Registry) -> BTreeMap<TicketId, String> {
     registry.tickets().map(|t| (t.id, t.name.to_string())).collect()
 }
@@ -367,12 +361,5 @@ mod tests {
         };
         let sent = tierce_wire::encode_envelope(0, &envelope).unwrap();
         assert_eq!(tierce_wire::decode_envelope(&sent).map(|d| d.envelope), Ok(envelope));
-    }
-
-    #[test]
-    fn bounded_note_truncates_reason_and_keeps_suffix() {
-        let text = format_truncated_note("it failed: ", &"ü".repeat(300), "; next: tierce status");
-        assert!(text.len() <= MAX_NOTE_BYTES && text.ends_with("ü; next: tierce status"), "{text}");
-        assert_eq!(format_truncated_note("it failed: ", "no disk", ""), "it failed: no disk");
     }
 }

@@ -22,9 +22,10 @@ use tierce_ticket::report::StartReport;
 
 use super::Agent;
 use crate::capabilities::{has_unmanaged_resources, sites_lacking_resources};
+use crate::format::format_truncated_note;
 use crate::limits::{MAX_START_RETRY_DELAY, MIN_START_RETRY_DELAY};
 use crate::runner::{self, RunPhase, RunnerCommand};
-use crate::shared::{AgentContext, TicketFailure, format_truncated_note};
+use crate::shared::{AgentContext, TicketFailure};
 
 impl Agent {
     pub(super) fn handle_start_failure(&mut self, ticket: TicketId, term: Term, reason: &str) {

@@ -25,9 +25,9 @@ use tokio::time::{Instant, sleep};
 
 use super::promotion::ContainmentKey;
 use super::{CopyError, DriverError};
+use crate::format::format_truncated_note;
 use crate::limits::{COPY_POLL_INTERVAL, COPY_TASK_START_POLL_INTERVAL, MAX_PENDING_COPY_REQUESTS};
 use crate::processes::{ProcessOwner, executor_settings};
-use crate::shared::format_truncated_note;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[expect(clippy::unsafe_derive_deserialize, reason = "only `select!` expands to unsafe code")]

@@ -34,13 +34,13 @@ use super::host::{CopyHost, CopySnapshot};
 use super::progress::WriteProgress;
 use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, DataDriver};
+use crate::format::format_truncated_note;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MAX_COPY_STEPS_PER_POLL,
     UNKNOWN_STORE_LEADER_GRACE,
 };
 use crate::report::cached_redactor;
 use crate::runner::RunPhase;
-use crate::shared::format_truncated_note;
 
 const OUTSIDE_CGROUP_MESSAGE: &str = "it runs outside its cgroup, and may outlast the lease; \
      move the ticket, stop this server, and let Tierce or a unit start it";

@@ -13,11 +13,11 @@ use super::CopyTask;
 use super::settings::SettingsReconciler;
 use crate::data::CopyError;
 use crate::data::driver::DataDriver;
+use crate::format::format_truncated_note;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, LONG_DRIVER_ACTION_TIMEOUT,
     MAX_COPY_COMMIT_RETRIES, MAX_COPY_REJOIN_RETRY_DELAY,
 };
-use crate::shared::format_truncated_note;
 
 pub(super) struct RejoinFailure {
     pub(super) failed_at: Instant,

@@ -152,6 +152,11 @@ pub(crate) enum StandbyMode {
 const FOLLOWING_PREFIX: &str = "false # follows ";
 pub(crate) const DETACHED_PREFIX: &str = "false # detached at ";
 
+/// Returns the copy in the `restore_command` of `StandbyMode::Following`.
+pub(crate) fn parse_upstream(restore_command: &str) -> Option<CopyName> {
+    restore_command.strip_prefix(FOLLOWING_PREFIX)?.parse().ok()
+}
+
 impl fmt::Display for StandbyMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -202,7 +207,7 @@ impl Membership {
 
     /// A replica follows what its leader follows, or else the leader.
     pub(crate) fn upstream(&self, restore_command: &str) -> Option<CopyName> {
-        let named = restore_command.strip_prefix(FOLLOWING_PREFIX).and_then(|c| c.parse().ok());
+        let named = parse_upstream(restore_command);
         match self {
             Self::Unknown | Self::Leader => named,
             Self::Replica { is_following: false, .. } => None,

@@ -469,8 +469,10 @@ impl Driver for Patroni {
             // A leader stops its server to hand its key over. A change could arrive after that, and
             // break its successor's promotion. A patch without an effect only wakes Patroni up.
             client.patch_config(&json!({"pause": null})).await?;
-        } else {
-            self.set_mode_unless_led(&StandbyMode::Idle).await?;
+        } else if self.set_mode_unless_led(&StandbyMode::Idle).await?.is_none() {
+            self.await_start(START_TIMEOUT).await?;
+            let _ = self.keep_upstream().await; // `follow` repairs a failure
+            return Ok(());
         }
         self.await_start(START_TIMEOUT).await
     }

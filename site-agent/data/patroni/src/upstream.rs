@@ -7,8 +7,9 @@ use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{DetachOutcome, Driver as _, Peer, Result, bail, ensure};
 use tierce_postgresql::access_fault;
 use tierce_postgresql::session::quote_literal;
+use tokio::time::timeout;
 
-use crate::cluster::StandbyMode;
+use crate::cluster::{StandbyMode, parse_upstream};
 use crate::readiness::CLOSED_PROBLEM;
 use crate::rest::REQUEST_TIMEOUT;
 use crate::{HAS_NO_UPSTREAM, POLL_TIMEOUT, Patroni, START_TIMEOUT, change_file};
@@ -39,6 +40,20 @@ impl Patroni {
         let leader = self.set_mode_unless_led(&mode).await?;
         let is_own_leader = leader.as_deref() == Some(upstream.name.as_str());
         Ok(if is_own_leader { "true".to_owned() } else { mode_condition(&mode) })
+    }
+
+    /// At boot, Patroni can start the server with its old upstream before it sees the idle mode.
+    /// Its next cycle would end a stream that the primary's commits already wait for.
+    pub(crate) async fn keep_upstream(&self) -> Result<()> {
+        let query = async { self.session().await?.value("show restore_command").await };
+        let command: String = timeout(POLL_TIMEOUT, query).await??;
+        if let Some(name) = parse_upstream(&command)
+            && name.site() != self.spec.local_copy.site()
+            && let Some(address) = self.spec.addresses.get(&name).cloned()
+        {
+            self.set_upstream(&Peer { name, address }).await?;
+        }
+        Ok(())
     }
 
     /// Such a standby has no promotion pending, because only a detached one gets a permit. The

@@ -49,14 +49,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, ClosedLogProbe};
 use crate::foreign::DomainCheck;
-use crate::session::{
-    AWAITS_STANDBY, DUMP_PROBLEMS, Session, io_error_kind, is_busy, is_not_listening,
-};
+use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
 use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
-
-const STOP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lists the process ids of the server that was promoted last.
 const PROMOTED_FILE: &str = "tierce.promoted";
@@ -284,14 +280,7 @@ impl Mariadb {
         .await
     }
 
-    /// Shuts the server down, or kills it if it does not answer. SIGTERM during its start can hang
-    /// it for good.
-    async fn stop_server(&self) -> Result<()> {
-        let signal = match tokio::time::timeout(STOP_LOGIN_TIMEOUT, self.take_session()).await {
-            Ok(Err(error)) if io_error_kind(&error).is_some() => Signal::SIGKILL,
-            Ok(_) => Signal::SIGTERM,
-            Err(_) => Signal::SIGKILL,
-        };
+    async fn stop_server(&self, signal: Signal) -> Result<()> {
         self.helper.signal_server(&self.settings.directory, signal).await?;
         let has_stopped = async || Ok(!self.is_running().await?);
         ensure!(wait_until(Duration::from_mins(10), has_stopped).await?, "MariaDB does not stop");
@@ -496,7 +485,7 @@ impl Driver for Mariadb {
         if self.is_running().await? {
             self.leave_source().await?;
             self.save_closed_log().await?;
-            self.stop_server().await?;
+            self.stop_server(Signal::SIGTERM).await?;
         }
         self.start().await
     }
@@ -509,7 +498,7 @@ impl Driver for Mariadb {
         self.leave_source().await?;
         // A promotion needs the log, and only a start opens it. The agent starts a stopped server.
         if self.save_closed_log().await? {
-            self.stop_server().await?;
+            self.stop_server(Signal::SIGTERM).await?;
             bail!(CLOSED_LOG_PROBLEM);
         }
         Ok(DetachOutcome::Detached)

@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Mariadb;
 use crate::session::{
-    DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, is_not_listening, quote,
+    DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, io_error_kind, is_not_listening,
+    quote,
 };
 use crate::settings::{Settings, path_option};
 use crate::status::{Gtid, GtidPosition, ServerStatus};
@@ -25,6 +26,8 @@ use crate::tools::{RemoteServer, run_piped};
 use crate::verify::verify_copy;
 
 pub(crate) const STAGING_SUFFIX: &str = "seeding";
+
+const OLD_SERVER_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A new copy is flushed once, when it is complete.
 const NO_SYNC_OPTIONS: [&str; 2] = ["--debug-no-sync", "--innodb-flush-log-at-trx-commit=0"];
@@ -230,6 +233,16 @@ impl Mariadb {
         self.helper.change_file(Remove(staging.into())).await
     }
 
+    /// Kills a server that does not answer, because SIGTERM during its start can hang it for good.
+    async fn stop_old_server(&self) -> Result<()> {
+        let signal = match timeout(OLD_SERVER_LOGIN_TIMEOUT, self.take_session()).await {
+            Ok(Err(error)) if io_error_kind(&error).is_some() => Signal::SIGKILL,
+            Ok(_) => Signal::SIGTERM,
+            Err(_) => Signal::SIGKILL,
+        };
+        self.stop_server(signal).await
+    }
+
     /// Moves the old copy to `old_copy`, but only when the new one is complete.
     async fn replace_copy(&self, source: &RemoteServer<'_>, old_copy: &Path) -> Result<()> {
         let directory = &self.settings.directory;
@@ -238,7 +251,7 @@ impl Mariadb {
         self.remove_staging(&staging).await?;
         self.helper.change_file(CreateDir(staging.clone(), 0o700)).await?;
         // The machine may have memory for only one server.
-        self.stop_server().await?;
+        self.stop_old_server().await?;
         if let Err(error) = Box::pin(self.load_dump(source, &staging)).await {
             let _ = self.remove_staging(&staging).await;
             return Err(error);

@@ -169,7 +169,7 @@ impl Postgresql {
             self.has_upstream_slots.set(policy.find_unsynced(&slots).is_none());
         }
         self.set_warning(WarningKind::Slot, policy.warning(&slots));
-        self.set_warning(WarningKind::UnsyncedSlot, policy.sync_warning(&slots));
+        self.set_warning(WarningKind::UnsyncedSlot, policy.unsynced_slot_warning(&slots));
         apply_slot_changes(session, &policy.plan(&slots)).await?;
 
         let setting = "synchronized_standby_slots";

@@ -146,7 +146,7 @@ impl SlotPolicy {
         self.upstream_slots.iter().find(|name| !is_synced(name))
     }
 
-    pub(crate) fn sync_warning(&self, slots: &[Slot]) -> Option<String> {
+    pub(crate) fn unsynced_slot_warning(&self, slots: &[Slot]) -> Option<String> {
         let is_streaming = self.role == SlotRole::StreamingStandby;
         let temporary = slots.iter().find(|slot| is_streaming && slot.is_temporary);
         let name = self.find_unsynced(slots).or(temporary.map(|slot| &slot.name))?;

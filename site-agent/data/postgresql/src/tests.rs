@@ -191,10 +191,10 @@ fn slots_are_bounded_and_only_the_primary_keeps_log() {
         }
         let slots = [slot];
         assert_eq!(policy.plan(&slots), expected, "{role:?} {slots:?}");
-        let warning = policy.warning(&slots).or(policy.sync_warning(&slots));
+        let warning = policy.warning(&slots).or(policy.unsynced_slot_warning(&slots));
         assert_eq!(warning.is_some(), has_warning, "{role:?} {slots:?}");
         // A rewind or a reseed removes all slots.
-        assert_eq!(policy.sync_warning(&[]).is_some(), is_upstream);
+        assert_eq!(policy.unsynced_slot_warning(&[]).is_some(), is_upstream);
     }
     assert_ne!(slot_name(&"a-b".parse().unwrap()), slot_name(&"a.b".parse().unwrap()));
 }

@@ -47,7 +47,7 @@ crate::keywords! {
         Other = "other",
         /// A promotion would probably fail, so a planned move to this copy is refused.
         Promotion = "promotion",
-        /// This standby lacks a failover slot. A planned move waits for that, or is refused.
+        /// This standby may lack a failover slot. A planned move waits for that, or is refused.
         UnsyncedSlot = "unsynced-slot",
     }
 }

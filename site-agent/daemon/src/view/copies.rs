@@ -322,7 +322,9 @@ impl AgentSnapshot {
             let next = match kind {
                 WarningKind::Archive => remedy!("repair the archive; the server's log says why"),
                 WarningKind::Slot => remedy!("check that slot and its consumer at {copy}"),
-                WarningKind::UnsyncedSlot => remedy!("check that slot's consumer"),
+                WarningKind::UnsyncedSlot => {
+                    remedy!("check that slot's consumer, or that login")
+                }
                 WarningKind::PendingRestart => Tierce::DataRestart(&ticket.name).into(),
                 WarningKind::Promotion | WarningKind::Other => repair_remedy(copy),
             };

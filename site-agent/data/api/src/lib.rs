@@ -84,8 +84,8 @@ pub trait Driver {
         Ok(())
     }
 
-    /// Runs a standby's checks that have a side effect, once before a planned move to it (O5). The
-    /// following observations report an obstacle as a `WarningKind::Promotion`.
+    /// Runs a standby's checks that are costly or have a side effect, once before a planned move to
+    /// it (O5). Later observations report an obstacle as a warning.
     async fn check_promotion(&self) {}
 
     /// Starts the store as a standby.

@@ -22,6 +22,12 @@ const LOGICAL_SLOT: &str = "select 'the logical slot ' || min(slot_name::text)
         || ' cannot follow the ticket under Patroni; drop it, or use the driver postgresql'
     from pg_replication_slots where slot_type = 'logical' and not temporary";
 
+/// Without `use_slots`, Patroni ignores `UpstreamRole::WritablePrimary`.
+const UNCHECKED_UPSTREAM: &str = "select case
+    when conninfo ~ ' host=[^ ]+,' and conninfo !~ ' target_session_attrs='
+    then 'a restored primary could overwrite the log of this standby; turn use_slots of Patroni on'
+    end from current_setting('primary_conninfo') conninfo";
+
 const ARCHIVE_LIBRARY: &str = "select case when current_setting('archive_mode') = 'on'
     and current_setting('archive_library', true) <> ''
     then 'a former primary cannot run archive_library; set archive_mode = always' end";
@@ -56,12 +62,15 @@ pub(crate) async fn find_problems(
     for (kind, sql) in [
         (WarningKind::Other, login.as_str()),
         (WarningKind::Slot, LOGICAL_SLOT),
+        (WarningKind::Other, UNCHECKED_UPSTREAM),
         (WarningKind::Archive, ARCHIVE_LIBRARY),
         (WarningKind::Promotion, SERIALIZABLE_DEFAULT),
     ] {
-        problems.insert(kind, session.value(sql).await?);
+        let text: String = session.value(sql).await?;
+        if !text.is_empty() {
+            problems.entry(kind).or_insert(text);
+        }
     }
-    problems.retain(|_, text| !text.is_empty());
     let obstacle = conf_errors::find_error(session).await?.or(session.find_hba_error().await);
     problems.extend(obstacle.map(|text| (WarningKind::Promotion, text)));
     let disabled_line = conf_errors::find_disabled_line(session).await?;

@@ -144,24 +144,45 @@ impl FromStr for Endpoint {
 #[derive(Debug)]
 pub(crate) enum StandbyMode {
     Idle,
-    Following(CopyName, Endpoint),
+    Following(CopyName, Endpoint, UpstreamRole),
     /// The number is new each time. So Patroni has finished all earlier work when it shows.
     Detached(u128),
 }
 
-const FOLLOWING_PREFIX: &str = "false # follows ";
+/// The role in which an upstream must be for the WAL receiver to connect.
+///
+/// A receiver fetches its last segment again. So a backup that runs as a standby in the primary's
+/// place would overwrite that segment with the checkpoint of its crash recovery (D10).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UpstreamRole {
+    WritablePrimary,
+    /// Only for an upstream that the driver has just checked.
+    Any,
+}
+
+impl UpstreamRole {
+    fn command_prefix(self) -> &'static str {
+        match self {
+            Self::WritablePrimary => "false # follows ",
+            Self::Any => "false # catches up with ",
+        }
+    }
+}
+
 pub(crate) const DETACHED_PREFIX: &str = "false # detached at ";
 
-/// Returns the copy in the `restore_command` of `StandbyMode::Following`.
-pub(crate) fn parse_upstream(restore_command: &str) -> Option<CopyName> {
-    restore_command.strip_prefix(FOLLOWING_PREFIX)?.parse().ok()
+/// Parses the `restore_command` of `StandbyMode::Following`.
+pub(crate) fn parse_upstream(restore_command: &str) -> Option<(CopyName, UpstreamRole)> {
+    [UpstreamRole::WritablePrimary, UpstreamRole::Any].into_iter().find_map(|role| {
+        Some((restore_command.strip_prefix(role.command_prefix())?.parse().ok()?, role))
+    })
 }
 
 impl fmt::Display for StandbyMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Idle => f.write_str("false"),
-            Self::Following(copy, _) => write!(f, "{FOLLOWING_PREFIX}{copy}"),
+            Self::Following(copy, _, role) => write!(f, "{}{copy}", role.command_prefix()),
             Self::Detached(time) => write!(f, "{DETACHED_PREFIX}{time}"),
         }
     }
@@ -179,8 +200,14 @@ impl StandbyMode {
                 table[key] = Value::Null;
             }
         }
-        if let Self::Following(_, Endpoint { host, port }) = self {
+        if let Self::Following(_, Endpoint { host, port }, role) = self {
             (table["host"], table["port"]) = (json!(host), json!(port));
+            // Patroni sets `target_session_attrs` only for several hosts and a slot. PostgreSQL
+            // takes the empty name for no slot.
+            if *role == UpstreamRole::WritablePrimary {
+                table["host"] = json!(format!("{host},{host}"));
+                table["primary_slot_name"] = json!("");
+            }
         }
         // A rewound copy is behind its own last position, which must not keep it from leading.
         json!({ "standby_cluster": table, "pause": null, "maximum_lag_on_failover": 1_u64 << 62 })
@@ -207,7 +234,7 @@ impl Membership {
 
     /// A replica follows what its leader follows, or else the leader.
     pub(crate) fn upstream(&self, restore_command: &str) -> Option<CopyName> {
-        let named = parse_upstream(restore_command);
+        let named = parse_upstream(restore_command).map(|(name, _)| name);
         match self {
             Self::Unknown | Self::Leader => named,
             Self::Replica { is_following: false, .. } => None,
@@ -224,7 +251,11 @@ mod tests {
         {"name": "report", "role": "replica", "tags": {"nofailover": true}}]}"#;
 
     fn following() -> StandbyMode {
-        StandbyMode::Following("b".parse().unwrap(), "db.example".parse().unwrap())
+        following_in_role(UpstreamRole::WritablePrimary)
+    }
+
+    fn following_in_role(role: UpstreamRole) -> StandbyMode {
+        StandbyMode::Following("b".parse().unwrap(), "db.example".parse().unwrap(), role)
     }
 
     #[test]
@@ -284,6 +315,7 @@ mod tests {
             |is_following| Membership::Replica { leader: "a.1".parse().ok(), is_following };
         for (membership, mode, expected) in [
             (Membership::Unknown, following(), Some("b")),
+            (Membership::Leader, following_in_role(UpstreamRole::Any), Some("b")),
             (Membership::Leader, StandbyMode::Detached(1), None),
             (replica(true), following(), Some("b")),
             (replica(true), StandbyMode::Idle, Some("a.1")),
@@ -303,7 +335,8 @@ mod tests {
         };
         assert_eq!(host(StandbyMode::Idle, &primary), None);
         assert_eq!(host(StandbyMode::Idle, &standby), Some(Value::Null));
-        assert_eq!(host(following(), &standby), Some(json!("db.example")));
+        assert_eq!(host(following(), &standby), Some(json!("db.example,db.example")));
+        assert_eq!(host(following_in_role(UpstreamRole::Any), &standby), Some(json!("db.example")));
         assert!(["", "a b", "a:x", "::1"].iter().all(|text| text.parse::<Endpoint>().is_err()));
     }
 

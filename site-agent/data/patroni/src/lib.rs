@@ -38,7 +38,7 @@ use tierce_driver_api::{
 use tierce_postgresql::archive::{Archive, ArchiveTask};
 use tierce_postgresql::control::{ClusterState, PostmasterStatus};
 use tierce_postgresql::observe::{ServerStatus, StatusReader};
-use tierce_postgresql::remote::RemoteServer;
+use tierce_postgresql::remote::{RemoteServer, SystemIdentity};
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::Session;
 use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
@@ -49,7 +49,9 @@ use tierce_ticket::ids::CopyName;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use ureq::http::Method;
 
-use crate::cluster::{Cluster, DETACHED_PREFIX, DynamicConfig, Endpoint, Membership, StandbyMode};
+use crate::cluster::{
+    Cluster, DETACHED_PREFIX, DynamicConfig, Endpoint, Membership, StandbyMode, UpstreamRole,
+};
 use crate::config::PatroniConfig;
 use crate::directory::DataDirectory;
 use crate::limits::LimitChange;
@@ -294,7 +296,9 @@ impl Patroni {
 
     /// A failed start must not hide where the old copy is. The agent repeats the start.
     async fn start_rejoined(&self, source: &Peer) {
-        if self.directory.reveal().await.is_ok() && self.set_upstream(source).await.is_ok() {
+        if self.directory.reveal().await.is_ok()
+            && self.set_upstream(source, UpstreamRole::WritablePrimary).await.is_ok()
+        {
             let _ = self.await_start(REJOIN_START_TIMEOUT).await;
         }
     }
@@ -421,6 +425,7 @@ impl Driver for Patroni {
         }
         if session.query_bool("pg_is_in_recovery()").await? {
             self.healthy_at.set(None); // a move relies on the next observation (O5)
+            let _ = self.reconcile_upstream_role().await; // status shows a missing stream
             let url = self.find_unhealthy_etcd().await;
             self.readiness.borrow_mut().unhealthy_etcd_url = url;
             if self.readiness.borrow().write_refusal.is_some() {
@@ -497,9 +502,12 @@ impl Driver for Patroni {
             session.set_system("synchronous_standby_names", NO_TICKET).await?;
         }
         let offset = session.value(&format!("select {REPLAYED_OFFSET}")).await?;
-        let is_applied = self.set_upstream(upstream).await?;
-        let is_done = format!("{is_applied} and {IS_STREAMING}");
-        if wait_until(STREAMING_TIMEOUT, async || Ok(self.server_confirms(&is_done).await)).await? {
+        let is_applied = self.set_upstream(upstream, UpstreamRole::WritablePrimary).await?;
+        let streams = async |condition: &str| {
+            let is_done = format!("{condition} and {IS_STREAMING}");
+            wait_until(STREAMING_TIMEOUT, async || Ok(self.server_confirms(&is_done).await)).await
+        };
+        if streams(&is_applied).await? {
             return Ok(());
         }
         let (name, file) = (&upstream.name, self.config_file().display());
@@ -512,6 +520,9 @@ impl Driver for Patroni {
         }
         let (server, remote) = (self.server(), self.remote_server(&upstream.address)?);
         remote.identify(&server).await?;
+        if self.reconcile_upstream_role().await? && streams("true").await? {
+            return Ok(());
+        }
         self.status_reader.recheck_log_origin();
         if self.status_reader.find_removed_segment(&server, &remote, offset).await?.is_some()
             && self.server_confirms(&format!("{is_applied} and {REPLAYED_OFFSET} = {offset}")).await
@@ -646,11 +657,11 @@ impl Driver for Patroni {
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
         let (server, remote) = (self.server(), self.remote_server(&source.address)?);
-        let (system, timeline) = remote.identify(&server).await?;
+        let SystemIdentity { system_id, timeline, .. } = remote.identify(&server).await?;
         let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
         // Patroni exits if the data directory does not match the identifier in etcd.
         ensure!(
-            status["database_system_identifier"].as_str().is_none_or(|known| known == system),
+            status["database_system_identifier"].as_str().is_none_or(|known| known == system_id),
             "this Patroni cluster has another database; stop Patroni, type patronictl remove, \
              move {} away, and start Patroni as a standby cluster",
             server.home.display()

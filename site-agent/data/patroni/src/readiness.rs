@@ -91,14 +91,17 @@ impl Patroni {
     }
 
     /// Each of Patroni's cycles queries the server. Its API reports a hung cycle only after `ttl`.
+    /// A Patroni that cannot log in has no session, and promotes nothing either.
     pub(crate) async fn find_hung_cycle(&self, session: &Session) -> Result<Option<String>> {
         let seconds = self.loop_wait.get().saturating_add(MAX_CYCLE_DELAY).as_secs();
         let is_overdue = format!(
-            "extract(epoch from now() - max(query_start)) > {seconds} from pg_stat_activity
+            "extract(epoch from now() - coalesce(max(query_start), pg_postmaster_start_time()))
+                > {seconds} from pg_stat_activity
             where application_name in ('Patroni heartbeat', 'Patroni')
             and usesysid in (select oid from pg_roles where rolsuper)"
         );
-        let text = "Patroni has stopped checking its server; see: journalctl -u patroni";
+        let text =
+            "Patroni has stopped checking its server, or cannot log in; see: journalctl -u patroni";
         Ok(session.query_bool(&is_overdue).await?.then(|| text.to_owned()))
     }
 

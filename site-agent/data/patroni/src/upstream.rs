@@ -1,18 +1,24 @@
 //! Connects the site's Patroni cluster to its upstream, and disconnects it.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::wait_until;
 use tierce_driver_api::{DetachOutcome, Driver as _, Peer, Result, bail, ensure};
 use tierce_postgresql::access_fault;
-use tierce_postgresql::session::quote_literal;
+use tierce_postgresql::log_comparison::LogComparison;
+use tierce_postgresql::observe::ServerStatus;
+use tierce_postgresql::remote::AccessMode;
+use tierce_postgresql::session::{REPLAYED_ALL, quote_literal};
 use tokio::time::timeout;
 
-use crate::cluster::{StandbyMode, parse_upstream};
+use crate::cluster::{StandbyMode, UpstreamRole, parse_upstream};
 use crate::readiness::CLOSED_PROBLEM;
 use crate::rest::REQUEST_TIMEOUT;
 use crate::{HAS_NO_UPSTREAM, POLL_TIMEOUT, Patroni, START_TIMEOUT, change_file};
+
+/// Allows three logins over a long distance.
+const ROLE_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Patroni {
     pub(crate) async fn set_mode(&self, mode: &StandbyMode) -> Result<()> {
@@ -30,8 +36,8 @@ impl Patroni {
     }
 
     /// Returns an SQL condition that holds once the server has the new upstream.
-    pub(crate) async fn set_upstream(&self, upstream: &Peer) -> Result<String> {
-        let mode = StandbyMode::Following(upstream.name.clone(), upstream.address.parse()?);
+    pub(crate) async fn set_upstream(&self, upstream: &Peer, role: UpstreamRole) -> Result<String> {
+        let mode = StandbyMode::Following(upstream.name.clone(), upstream.address.parse()?, role);
         change_file(FileChange::CreateFile(self.following_marker(), 0o600)).await?;
         // The upstream may be taking the key right now, and must not be told to follow itself.
         if upstream.name.site() == self.spec.local_copy.site() && self.leader().await?.is_none() {
@@ -47,13 +53,70 @@ impl Patroni {
     pub(crate) async fn keep_upstream(&self) -> Result<()> {
         let query = async { self.session().await?.value("show restore_command").await };
         let command: String = timeout(POLL_TIMEOUT, query).await??;
-        if let Some(name) = parse_upstream(&command)
-            && name.site() != self.spec.local_copy.site()
-            && let Some(address) = self.spec.addresses.get(&name).cloned()
-        {
-            self.set_upstream(&Peer { name, address }).await?;
+        if let Some((upstream, _)) = self.parse_remote_upstream(&command) {
+            self.set_upstream(&upstream, UpstreamRole::WritablePrimary).await?;
         }
         Ok(())
+    }
+
+    /// Returns `None` for an upstream at this site, which Patroni connects by itself.
+    fn parse_remote_upstream(&self, restore_command: &str) -> Option<(Peer, UpstreamRole)> {
+        let (name, role) = parse_upstream(restore_command)?;
+        let address = self.spec.addresses.get(&name)?.clone();
+        (name.site() != self.spec.local_copy.site()).then_some((Peer { name, address }, role))
+    }
+
+    /// Lets a standby connect to an upstream that is no writable primary, for as long as that is
+    /// needed and safe. Returns true if it may.
+    pub(crate) async fn reconcile_upstream_role(&self) -> Result<bool> {
+        let status = ServerStatus::query(&self.session().await?).await?;
+        let Some((upstream, current)) = self.parse_remote_upstream(&status.restore_command) else {
+            return Ok(false);
+        };
+        let is_settled = status.is_streaming && current == UpstreamRole::WritablePrimary;
+        if is_settled || !status.is_standby || !self.following_marker().exists() {
+            return Ok(false);
+        }
+        // The mode applies to all members, and the leader has the longest log.
+        let local = &self.spec.local_copy;
+        if local.node().is_some() && self.leader().await?.as_deref() != Some(local.as_str()) {
+            return Ok(false);
+        }
+        let role = match timeout(ROLE_CHECK_TIMEOUT, self.choose_upstream_role(&upstream, &status))
+            .await
+        {
+            Ok(Ok(role)) => role,
+            _ if status.is_streaming => current,
+            _ => UpstreamRole::WritablePrimary,
+        };
+        if role != current {
+            self.set_upstream(&upstream, role).await?;
+        }
+        Ok(role == UpstreamRole::Any)
+    }
+
+    async fn choose_upstream_role(
+        &self,
+        upstream: &Peer,
+        status: &ServerStatus,
+    ) -> Result<UpstreamRole> {
+        let (server, remote) = (self.server(), self.remote_server(&upstream.address)?);
+        let has_more_log = async || -> Result<bool> {
+            // The comparison would miss acknowledged log that awaits its replay.
+            let has_replayed_all = async || Ok(self.server_confirms(REPLAYED_ALL).await);
+            if !status.is_streaming && !wait_until(POLL_TIMEOUT / 2, has_replayed_all).await? {
+                return Ok(false);
+            }
+            let status = ServerStatus::query(&self.session().await?).await?;
+            let timeline = self.status_reader.timeline(&server).await?;
+            let comparison = LogComparison::query(&server, &status, timeline, &remote).await?;
+            Ok(comparison.remote_extends_local())
+        };
+        Ok(match remote.access_mode(&server).await? {
+            AccessMode::ReadOnlyPrimary => UpstreamRole::Any,
+            AccessMode::Standby if has_more_log().await? => UpstreamRole::Any,
+            AccessMode::Standby | AccessMode::WritablePrimary => UpstreamRole::WritablePrimary,
+        })
     }
 
     /// Such a standby has no promotion pending, because only a detached one gets a permit. The

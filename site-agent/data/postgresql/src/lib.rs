@@ -14,6 +14,7 @@ pub mod control;
 pub mod fallback;
 mod fork_segment;
 mod hba_bypass;
+pub mod log_comparison;
 mod log_origin;
 pub mod lsn;
 mod maintenance_db;
@@ -197,6 +198,10 @@ impl Driver for Postgresql {
         self.reconcile_server().await
     }
 
+    async fn check_promotion(&self) {
+        let _ = self.recheck_failover_slots().await; // `reconcile` reports a failure
+    }
+
     async fn release_log(&self) -> Result<()> {
         self.bound_own_slots().await
     }
@@ -335,7 +340,7 @@ impl Driver for Postgresql {
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         let remote = RemoteServer::new(&source.address);
-        let (_, timeline) = remote.identify(&self.server).await?;
+        let timeline = remote.identify(&self.server).await?.timeline;
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
         let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
         let saved = rejoin::seed(&self.server, &remote, self, &self.params.config_file).await?;

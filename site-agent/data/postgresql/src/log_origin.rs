@@ -4,7 +4,6 @@
 //! keeps its timeline. Patroni does that to a base backup, in single-user mode.
 
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
 
 use serde::Deserialize;
 use tierce_driver_api::Result;
@@ -14,14 +13,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::archive::status_file;
+use crate::log_comparison::LogComparison;
 use crate::lsn::{Lsn, WalLayout};
 use crate::observe::ServerStatus;
-use crate::remote::RemoteServer;
+use crate::remote::{PEER_QUERY_TIMEOUT, RemoteServer};
 use crate::server::LocalServer;
 use crate::wal_scan::WalScan;
-
-/// The first observation of a server waits for this query.
-const PRIMARY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A standby's latest checkpoint, if that marks a shutdown or the end of a crash recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -68,12 +65,15 @@ impl OriginCheck {
             (Some(_), Some(origin)) => origin,
             (Some(checkpoint), None) => {
                 let (layout, offset) = (status.wal_layout, Lsn(checkpoint.offset));
-                if checkpoint.has_local_traces(server, layout)
-                    || checkpoint.is_unknown_to_primary(server, status, peers()).await
+                let peers = peers();
+                if !checkpoint.has_local_traces(server, layout)
+                    && !checkpoint.is_unknown_to_primary(server, status, &peers).await
                 {
-                    read_local_origin(server, layout, timeline, offset).await?
-                } else {
                     LogOrigin::Replicated
+                } else if is_contradicted_by_standby(server, status, timeline, &peers).await {
+                    LogOrigin::Restored
+                } else {
+                    read_local_origin(server, layout, timeline, offset).await?
                 }
             }
         };
@@ -103,7 +103,7 @@ impl ShutdownCheckpoint {
         &self,
         server: &LocalServer,
         status: &ServerStatus,
-        peers: Vec<RemoteServer>,
+        peers: &[RemoteServer],
     ) -> bool {
         let (Self { timeline, offset, .. }, system_id) = (self, status.system_identifier);
         let sql = format!(
@@ -112,20 +112,47 @@ impl ShutdownCheckpoint {
                 and pg_last_wal_replay_lsn() - '0/0' < {offset}
                 and (pg_control_system()).system_identifier = {system_id} end"
         );
-        let mut queries = JoinSet::new();
-        for peer in peers {
+        any_peer_confirms(peers, |peer| {
             let (server, sql) = (server.clone(), sql.clone());
-            queries.spawn_local(async move {
-                timeout(PRIMARY_QUERY_TIMEOUT, peer.query(&server, &sql)).await
-            });
-        }
-        while let Some(answer) = queries.join_next().await {
-            if matches!(answer, Ok(Ok(Ok(text))) if text == "t") {
-                return true;
-            }
-        }
-        false
+            async move { Ok(peer.query(&server, &sql).await? == "t") }
+        })
+        .await
     }
+}
+
+/// A file system's snapshot of the primary looks like a crashed one, and its recovery can write
+/// past all reported offsets. Only a standby knows which records the original had there.
+async fn is_contradicted_by_standby(
+    server: &LocalServer,
+    status: &ServerStatus,
+    timeline: u32,
+    peers: &[RemoteServer],
+) -> bool {
+    any_peer_confirms(peers, |peer| {
+        let (server, status) = (server.clone(), status.clone());
+        async move {
+            let comparison = LogComparison::query(&server, &status, timeline, &peer).await?;
+            Ok(comparison.remote_contradicts_local())
+        }
+    })
+    .await
+}
+
+/// Asks all peers at once. One that fails or is late confirms nothing.
+async fn any_peer_confirms<F>(peers: &[RemoteServer], query: impl Fn(RemoteServer) -> F) -> bool
+where
+    F: Future<Output = Result<bool>> + 'static,
+{
+    let mut queries = JoinSet::new();
+    for peer in peers {
+        queries.spawn_local(timeout(PEER_QUERY_TIMEOUT, query(peer.clone())));
+    }
+    while let Some(answer) = queries.join_next().await {
+        if matches!(answer, Ok(Ok(Ok(true)))) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Describes a log that this copy has ended with the shutdown checkpoint at `checkpoint`.

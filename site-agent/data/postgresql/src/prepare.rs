@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tierce_driver_api::Result;
 use tierce_driver_api::tools::wait_until;
+use tierce_ticket::ids::CopyName;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Postgresql;
@@ -57,22 +58,28 @@ impl Postgresql {
 
     /// Waits until each connected standby has a lasting copy of each failover slot.
     async fn wait_for_slots(&self, session: &Session) -> Result<()> {
-        let slots = Slot::query_all(session).await?;
-        let usable = slots.iter().filter(|slot| slot.is_failover && slot.retained_bytes.is_some());
-        let failover: BTreeSet<_> = usable.map(|slot| slot.name.clone()).collect();
-        if failover.is_empty() {
-            return Ok(());
-        }
         for (copy, address) in &self.spec.addresses {
-            if !slots.iter().any(|slot| slot.is_active && slot.name == slot_name(copy)) {
-                continue;
-            }
-            while !failover.is_subset(&self.peer_slots(address, "synced").await?) {
+            while self.lacks_failover_slot(session, copy, address).await? {
                 // A slot advances only at such a record.
                 session.execute("select pg_log_standby_snapshot()").await?;
                 sleep(SLOT_POLL_INTERVAL).await;
             }
         }
         Ok(())
+    }
+
+    /// Lists the primary's slots each time, because an operator may drop the one that is stuck.
+    async fn lacks_failover_slot(
+        &self,
+        session: &Session,
+        copy: &CopyName,
+        address: &str,
+    ) -> Result<bool> {
+        let slots = Slot::query_all(session).await?;
+        let usable = slots.iter().filter(|slot| slot.is_failover && slot.retained_bytes.is_some());
+        let failover: BTreeSet<_> = usable.map(|slot| slot.name.clone()).collect();
+        Ok(!failover.is_empty()
+            && slots.iter().any(|slot| slot.is_active && slot.name == slot_name(copy))
+            && !failover.is_subset(&self.peer_slots(address, "synced").await?))
     }
 }

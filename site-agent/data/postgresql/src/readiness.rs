@@ -19,8 +19,7 @@ use crate::check::{
 };
 use crate::hba_bypass::AccessDenied;
 use crate::observe::{ServerStatus, reuse_or_connect};
-use crate::reconcile::PEER_QUERY_TIMEOUT;
-use crate::remote::RemoteServer;
+use crate::remote::{PEER_QUERY_TIMEOUT, RemoteServer};
 use crate::server::LocalServer;
 use crate::session::{LoginRejected, Session};
 use crate::upstream::parse_conninfo;
@@ -149,7 +148,8 @@ impl Postgresql {
                 && let Some(reason) = parse_rejection(&error.to_string())
             {
                 return Some(format!(
-                    "it cannot log in to {copy} again: {reason}; check .pgpass and pg_hba.conf"
+                    "it cannot log in to {copy} again: {reason}; check .pgpass, pg_hba.conf and \
+                     the role's VALID UNTIL"
                 ));
             }
         }

@@ -11,7 +11,7 @@ use crate::Postgresql;
 use crate::conf_file::{AUTO_CONF, unlock_auto_conf};
 use crate::control::limits_above;
 use crate::observe::ServerStatus;
-use crate::remote::RemoteServer;
+use crate::remote::{PEER_QUERY_TIMEOUT, RemoteServer};
 use crate::server::{LocalServer, available_bytes};
 use crate::session::{END_BLOCKING_READERS, Session, quote_literal};
 use crate::slots::{
@@ -22,7 +22,7 @@ use crate::startup::running_limits;
 use crate::synchronous::parse_names;
 use crate::upstream::{STANDBY_STOP_TIMEOUT, parse_conninfo};
 
-pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const UNLISTED_SLOTS: &str = "it cannot list the failover slots of the primary";
 const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(250);
 /// Outlasts the 30 seconds for which a standby's worker for slots may sleep.
 const SNAPSHOT_COUNT: usize = 160;
@@ -121,6 +121,18 @@ impl Postgresql {
         }
     }
 
+    /// PostgreSQL may take 30 seconds to notice a new slot. The warning comes first, so that it
+    /// stays if the caller's time ends before the primary answers.
+    pub(crate) async fn recheck_failover_slots(&self) -> Result<()> {
+        let session = self.session().await?;
+        if session.query_bool(CAN_SYNC_SLOTS).await? {
+            self.has_upstream_slots.set(false);
+            self.set_warning(WarningKind::UnsyncedSlot, Some(format!("{UNLISTED_SLOTS} in time")));
+            self.reconcile_slots(&session, &ServerStatus::query(&session).await?).await?;
+        }
+        Ok(())
+    }
+
     async fn current_slot_policy(
         &self,
         session: &Session,
@@ -156,6 +168,7 @@ impl Postgresql {
     async fn reconcile_slots(&self, session: &Session, status: &ServerStatus) -> Result<()> {
         let mut policy = self.current_slot_policy(session, status).await?;
         let slots = Slot::query_all(session).await?;
+        let mut listing_error = None;
         // The query starts a process, so it ends when this standby has all slots.
         let has_orphan = slots.iter().any(|slot| slot.is_orphan() && slot.is_failover);
         if status.is_standby
@@ -163,13 +176,21 @@ impl Postgresql {
             && let Some((_, upstream)) = parse_conninfo(&status.conninfo)
             && let Some(address) = self.spec.addresses.get(&upstream)
             && session.query_bool(CAN_SYNC_SLOTS).await?
-            && let Ok(names) = self.peer_slots(address, USABLE_FAILOVER_SLOTS).await
         {
-            policy.upstream_slots = names;
-            self.has_upstream_slots.set(policy.find_unsynced(&slots).is_none());
+            match self.peer_slots(address, USABLE_FAILOVER_SLOTS).await {
+                Ok(names) => {
+                    policy.upstream_slots = names;
+                    self.has_upstream_slots.set(policy.find_unsynced(&slots).is_none());
+                }
+                Err(error) if status.is_streaming => {
+                    listing_error = Some(format!("{UNLISTED_SLOTS}: {error}"));
+                }
+                Err(_) => {} // status reports a lost upstream already
+            }
         }
         self.set_warning(WarningKind::Slot, policy.warning(&slots));
-        self.set_warning(WarningKind::UnsyncedSlot, policy.unsynced_slot_warning(&slots));
+        let unsynced = policy.unsynced_slot_warning(&slots).or(listing_error);
+        self.set_warning(WarningKind::UnsyncedSlot, unsynced);
         apply_slot_changes(session, &policy.plan(&slots)).await?;
 
         let setting = "synchronized_standby_slots";
@@ -197,7 +218,8 @@ impl Postgresql {
         let sql = format!(
             "select slot_name from pg_replication_slots where not temporary and {condition}"
         );
-        let remote = RemoteServer::new(address);
+        // `max_connections` does not limit this kind of login.
+        let remote = RemoteServer::new(&format!("{address} replication=database"));
         let names = timeout(PEER_QUERY_TIMEOUT, remote.query(&self.server, &sql)).await??;
         Ok(names.lines().map(str::to_owned).collect())
     }

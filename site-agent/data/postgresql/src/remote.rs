@@ -10,6 +10,7 @@ use tierce_driver_api::{Context as _, Result, bail};
 use tierce_sys::process::ProgramRunner;
 
 use crate::conf_file::quote;
+use crate::lsn::Lsn;
 use crate::server::LocalServer;
 use crate::session::{parse_column, session_options};
 
@@ -17,11 +18,31 @@ use crate::session::{parse_column, session_options};
 pub(crate) const NETWORK_TIMEOUTS: &str =
     "connect_timeout=3 keepalives_idle=3 keepalives_interval=2 tcp_user_timeout=20000";
 
+/// For the queries that a poll or a repair waits for.
+pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Patroni has a role for each of these purposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
     Replication,
     Rewind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessMode {
+    WritablePrimary,
+    /// It has `default_transaction_read_only`.
+    ReadOnlyPrimary,
+    Standby,
+}
+
+/// The answer to `IDENTIFY_SYSTEM`.
+#[derive(Clone, Debug)]
+pub struct SystemIdentity {
+    pub system_id: String,
+    pub timeline: u32,
+    /// The end of the durable log on that timeline, even if a standby has not replayed it yet.
+    pub flushed: Lsn,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -74,12 +95,35 @@ impl RemoteServer {
         Ok(output.stdout)
     }
 
-    /// Logs in for replication, and returns the system identifier and the timeline.
-    pub async fn identify(&self, server: &LocalServer) -> Result<(String, u32)> {
-        let mut psql = self.command(server, Login::Replication, "psql");
-        psql.args(["-AtXqwc", "IDENTIFY_SYSTEM", &format!("{} replication=true", self.conninfo)]);
-        let output = run(&mut psql).await?;
+    /// Logs in for replication.
+    pub async fn identify(&self, server: &LocalServer) -> Result<SystemIdentity> {
+        let output = self.run_replication_commands(server, &["IDENTIFY_SYSTEM"]).await?;
         let row: Vec<_> = output.split('|').collect();
-        Ok((parse_column(&row, 0)?, parse_column(&row, 1)?))
+        Ok(SystemIdentity {
+            system_id: parse_column(&row, 0)?,
+            timeline: parse_column(&row, 1)?,
+            flushed: parse_column::<String>(&row, 2)?.parse()?,
+        })
+    }
+
+    /// Asks as a WAL receiver would, because the settings of a role do not apply to that.
+    pub async fn access_mode(&self, server: &LocalServer) -> Result<AccessMode> {
+        let commands = ["SHOW in_hot_standby", "SHOW default_transaction_read_only"];
+        let output = self.run_replication_commands(server, &commands).await?;
+        Ok(match output.split_whitespace().collect::<Vec<_>>()[..] {
+            ["off", "off"] => AccessMode::WritablePrimary,
+            ["off", "on"] => AccessMode::ReadOnlyPrimary,
+            _ => AccessMode::Standby,
+        })
+    }
+
+    async fn run_replication_commands(
+        &self,
+        server: &LocalServer,
+        commands: &[&str],
+    ) -> Result<String> {
+        let mut psql = self.command(server, Login::Replication, "psql");
+        psql.arg("-AtXqw").args(commands.iter().flat_map(|command| ["-c", command]));
+        run(psql.arg(format!("{} replication=true", self.conninfo))).await
     }
 }

@@ -39,7 +39,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// True if recovery has found no more log anywhere. A slow `restore_command` would hide this wait.
-pub(crate) const REPLAYED_ALL: &str = "not exists (select from pg_stat_wal_receiver) and exists (
+pub const REPLAYED_ALL: &str = "not exists (select from pg_stat_wal_receiver) and exists (
     select from pg_stat_get_activity(null)
     where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval')";
 

@@ -257,7 +257,10 @@ impl RequestContext<'_> {
             }
             if Instant::now() >= deadline {
                 if let Some(message) = slot_warning {
-                    let next = remedy!("let that slot's consumer catch up, or drop the slot");
+                    let next = remedy!(
+                        "let that slot's consumer catch up, or repair that login; with --force, \
+                         the move loses the failover slots that {to} lacks"
+                    );
                     return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
                 }
                 let message = format!("the copy at {to} does not catch up with the primary");

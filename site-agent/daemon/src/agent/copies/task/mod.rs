@@ -270,6 +270,7 @@ impl CopyTask {
         self.host.stamp_primary(&self.ticket, driver, observation.role == CopyRole::Primary);
         let is_running = matches!(observation.role, CopyRole::Primary | CopyRole::Standby);
         let is_paused = snapshot.facts.data.is_paused(&self.local_copy);
+        self.settings.record_observation(&observation);
         let settings_fault = self.settings.poll(driver, is_running, is_paused);
         if let Some(problem) =
             self.reconcile_containment(driver, phase, observation.role).or(settings_fault)

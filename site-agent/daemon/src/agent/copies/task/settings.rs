@@ -1,22 +1,37 @@
 //! Has the driver restore Tierce's settings of the server (O6), beside the polls.
 
+use tierce_ticket::data::StoreObservation;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::data::DriverError;
 use crate::data::driver::DataDriver;
-use crate::limits::{STORE_RECONCILE_INTERVAL, STORE_RECONCILE_TIMEOUT};
+use crate::limits::{COPY_POLL_INTERVAL, STORE_RECONCILE_INTERVAL, STORE_RECONCILE_TIMEOUT};
 
 #[derive(Default)]
 pub(super) struct SettingsReconciler {
     /// Has at most one task.
     pending: JoinSet<Result<(), DriverError>>,
     last_started_at: Option<Instant>,
+    /// Since when a standby has received no log from its upstream.
+    disconnected_at: Option<Instant>,
     has_failed_once: bool,
     fault: Option<String>,
 }
 
 impl SettingsReconciler {
+    /// Repairs a disconnected standby more often, because a move may wait for the rest of its log.
+    /// The delay keeps that out of an ordinary move, whose stream ends too.
+    pub(super) fn record_observation(&mut self, observation: &StoreObservation) {
+        if observation.upstream.is_none() || observation.streaming {
+            self.disconnected_at = None;
+        } else if self.disconnected_at.get_or_insert_with(Instant::now).elapsed()
+            >= COPY_POLL_INTERVAL
+        {
+            (self.disconnected_at, self.last_started_at) = (Some(Instant::now()), None);
+        }
+    }
+
     /// Starts a repair if one is due. Returns the error if the last two have failed: a single
     /// failure is normal when the server changes its role.
     pub(super) fn poll(

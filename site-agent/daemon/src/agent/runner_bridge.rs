@@ -341,7 +341,8 @@ impl Agent {
     pub(super) async fn sync_runner_with_ledger(&mut self) {
         self.next_runner_sync_at = None;
         let started_at = Instant::now();
-        let read = self.shared.member.inspect(|member, _| {
+        let local_site = self.shared.member_name.clone();
+        let read = self.shared.member.inspect(move |member, _| {
             let tickets = member.registry().map(|registry| {
                 let policies = registry.tickets().map(|t| {
                     (
@@ -353,17 +354,28 @@ impl Agent {
                         },
                     )
                 });
-                (collect_ticket_names(registry), RunnerCommand::SetPolicies(policies.collect()))
+                let held_elsewhere = (registry.tickets())
+                    .filter(|t| t.holder().is_some_and(|grant| *grant.site != local_site))
+                    .map(|t| t.id);
+                (
+                    collect_ticket_names(registry),
+                    RunnerCommand::SetPolicies(policies.collect()),
+                    RunnerCommand::SetHeldElsewhere(held_elsewhere.collect()),
+                )
             });
             (tickets, member.holder().and_then(Holder::session))
         });
         let Some((tickets, session)) = read.await else { return };
         self.shared.publish_ledger_to_lender().await;
-        if let Some((names, policies)) = tickets {
+        if let Some((names, policies, held_elsewhere)) = tickets {
             self.shared.runner.send_command(policies);
             let known = names.iter().map(|(id, n)| (*id, n.clone())).collect();
             if self.shared.replace_ticket_names(names) {
                 self.shared.runner.send_command(RunnerCommand::SetKnownTickets(known));
+            }
+            // Without a session, this agent's log may lack a later grant to this site.
+            if session.is_some() {
+                self.shared.runner.send_command(held_elsewhere);
             }
         }
         let mut state = self.shared.state();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tierce_enforcement::runner::{Input, ResourceRunState};
-use tierce_ticket::ids::Term;
+use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 
 use super::RunPhase;
@@ -29,6 +29,17 @@ impl RunnerTask {
                 lease.term == term.0 && Duration::from_nanos(now.as_nanos()) < lease.stop_at;
         }
         self.step_state_machine(now, index, Input::Run(term));
+    }
+
+    /// A service that the boot has started must not run beside the holder's for a whole lease.
+    pub(super) fn rule_out_adoption(&mut self, now: HolderTime, tickets: &[TicketId]) {
+        for ticket in tickets {
+            if let Some(&index) = self.index_by_id.get(ticket)
+                && self.tickets[index].state_machine.phase() == RunPhase::Probing
+            {
+                self.step_state_machine(now, index, Input::HeldElsewhere);
+            }
+        }
     }
 
     /// Returns true while a `Run` command for an inherited ticket may still arrive. These commands

@@ -499,6 +499,7 @@ impl RunnerTask {
                 self.protection_inputs.ledger_policies = policies;
                 self.update_reported_readiness();
             }
+            RunnerCommand::SetHeldElsewhere(tickets) => self.rule_out_adoption(now, &tickets),
             RunnerCommand::SetKnownTickets(tickets) => {
                 for (ticket, name) in &tickets {
                     self.bind_ticket_id(*ticket, name);

@@ -150,6 +150,8 @@ pub enum RunnerCommand {
     },
     /// Sets the session that readiness reports refer to, and triggers a report.
     SetSession(SessionId),
+    /// Lists the tickets that other sites hold. A restarted agent does not wait to adopt those.
+    SetHeldElsewhere(Vec<TicketId>),
     /// Replaces the list of the ids and names of the ledger's tickets.
     SetKnownTickets(Vec<(TicketId, String)>),
     /// Replaces the policies from the ledger, which override those in the configuration file.

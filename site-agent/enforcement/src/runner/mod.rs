@@ -95,6 +95,8 @@ pub enum Input {
     },
     /// Stops at once, because the site no longer holds the ticket and has no lease.
     TicketLost(Term),
+    /// Another site holds the ticket, so a restarted agent has nothing to adopt.
+    HeldElsewhere,
     /// This site has been named as successor, so the resources are probed ahead of the grant.
     PrepareTakeover,
     /// Retries an abandoned start.
@@ -183,9 +185,10 @@ pub enum LifecycleEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum RunGoal {
     /// After an agent restart, running resources are left alone until `adopt_until`, so that a
-    /// `Run` can adopt them.
+    /// `Run` can adopt them. With `is_held_elsewhere`, they stop as soon as the probes have ended.
     Unknown {
         adopt_until: HolderTime,
+        is_held_elsewhere: bool,
     },
     Up,
     /// `last_resort_at` is when the guard's last resort is due. `is_requested_by_agent` means that
@@ -264,7 +267,7 @@ impl TicketStateMachine {
         let mut machine = Self {
             plan,
             resources,
-            goal: RunGoal::Unknown { adopt_until },
+            goal: RunGoal::Unknown { adopt_until, is_held_elsewhere: false },
             term: Term(0),
             endpoint_state: endpoint,
             guard_state: GuardState::Disarmed,
@@ -379,7 +382,7 @@ impl TicketStateMachine {
         let retries =
             self.resources.iter().filter(|p| p.in_flight.is_none()).filter_map(|p| p.stop_retry_at);
         match &self.goal {
-            RunGoal::Unknown { adopt_until } => Some(*adopt_until),
+            RunGoal::Unknown { adopt_until, .. } => Some(*adopt_until),
             RunGoal::Up if self.start_error.is_some() => None,
             RunGoal::Up => {
                 let due = |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_monitor_at(plan);
@@ -420,6 +423,11 @@ impl TicketStateMachine {
                 if term >= self.term && (self.needs_lease_renewals() || self.is_reconfiguring) {
                     // A lost ticket has no lease left, so the stop is due at once.
                     self.begin_urgent_stop(now, now, true);
+                }
+            }
+            Input::HeldElsewhere => {
+                if let RunGoal::Unknown { is_held_elsewhere, .. } = &mut self.goal {
+                    *is_held_elsewhere = true;
                 }
             }
             Input::PrepareTakeover => self.probe_before_takeover(now),

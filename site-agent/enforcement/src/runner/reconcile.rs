@@ -13,8 +13,8 @@ impl TicketStateMachine {
         self.begin_deferred_stop_if_due(now);
         self.enforce_stop_deadline(now);
         match self.goal.clone() {
-            RunGoal::Unknown { adopt_until } => {
-                self.reconcile_before_first_command(now, adopt_until);
+            RunGoal::Unknown { adopt_until, is_held_elsewhere } => {
+                self.reconcile_before_first_command(now, adopt_until, is_held_elsewhere);
             }
             RunGoal::Up => self.reconcile_toward_running(now),
             RunGoal::Down { last_resort_at, is_requested_by_agent: is_requested } => {
@@ -23,11 +23,22 @@ impl TicketStateMachine {
         }
     }
 
-    fn reconcile_before_first_command(&mut self, now: HolderTime, adopt_until: HolderTime) {
+    fn reconcile_before_first_command(
+        &mut self,
+        now: HolderTime,
+        adopt_until: HolderTime,
+        is_held_elsewhere: bool,
+    ) {
         self.probe_unknown_resources(now);
         let is_stopped =
             |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
-        if now >= adopt_until {
+        // A stop would cancel the other probes, and spend its budget on stopped resources.
+        let has_stray = is_held_elsewhere
+            && self.resources.iter().all(|p| p.in_flight.is_none())
+            && self.resources.iter().any(|p| {
+                matches!(p.state, ResourceRunState::Running | ResourceRunState::PartiallyRunning)
+            });
+        if now >= adopt_until || has_stray {
             self.begin_urgent_stop(now, now, false);
             self.reconcile(now);
         } else if self.endpoint_state == EndpointState::Closed

@@ -315,6 +315,20 @@ fn unadopted_resource_is_stopped_after_grace_period() {
 }
 
 #[test]
+fn resource_of_a_ticket_held_elsewhere_is_stopped_without_grace_period() {
+    for (is_running, expected) in [(true, "shut, stop a, withdraw, disarm 0"), (false, "")] {
+        let mut node = FakeNode::new(plan_with_resources(&["a"]));
+        node.running = vec![is_running];
+        let adopt_until = at_ms(ADOPTION_GRACE_MS);
+        node.machine = TicketStateMachine::new(plan_with_resources(&["a"]), at_ms(0), adopt_until);
+        node.drain_effects();
+        node.effect_log.clear();
+        node.send_input(Input::HeldElsewhere);
+        assert_eq!(node.take_effect_log(), expected);
+    }
+}
+
+#[test]
 fn stop_cancels_pending_start_and_stops_the_resource() {
     let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
     node.blocking_actions = vec![(1, Action::Start)];

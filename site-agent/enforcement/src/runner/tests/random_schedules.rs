@@ -17,6 +17,7 @@ enum TestStep {
     Wait(u64),
     GuardLost,
     ExternalChange,
+    HeldElsewhere,
     PrepareTakeover,
     Retry,
 }
@@ -34,6 +35,7 @@ fn schedule_strategy() -> impl Strategy<Value = Vec<TestStep>> {
         4 => (1..12_000u64).prop_map(TestStep::Wait),
         1 => Just(TestStep::GuardLost),
         1 => Just(TestStep::ExternalChange),
+        1 => Just(TestStep::HeldElsewhere),
         1 => Just(TestStep::PrepareTakeover),
         2 => Just(TestStep::Retry),
     ];
@@ -77,6 +79,7 @@ proptest! {
                 }
                 TestStep::ExternalChange => node.send_input(Input::ExternalChange),
                 TestStep::Retry => node.send_input(Input::Retry),
+                TestStep::HeldElsewhere => node.send_input(Input::HeldElsewhere),
                 TestStep::PrepareTakeover => node.send_input(Input::PrepareTakeover),
                 TestStep::FinishAction(_) | TestStep::FailAction(_) => {}
             }

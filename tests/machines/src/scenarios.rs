@@ -23,6 +23,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "mariadb-closed-log",
     "mariadb-feed",
     "valkey-accidents",
+    "valkey-boot",
     "valkey-scripts",
     "patroni-accidents",
     "patroni-backups",
@@ -139,6 +140,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         "valkey-accidents",
         &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-accidents.md"],
     ),
+    ("valkey-boot", &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-boot.md"]),
     (
         "valkey-scripts",
         &["tests/machines/pages/valkey-day.md", "tests/machines/pages/valkey-scripts.md"],

@@ -207,7 +207,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         parts::run_machine_tests_with_image(
             cx,
             image,
-            &["pages", "valkey-accidents", "valkey-scripts"],
+            &["pages", "valkey-accidents", "valkey-boot", "valkey-scripts"],
         )?;
         parts::run_machine_tests_with_image(cx, image, &["day", "--dba", "--seed", &seed, "valkey"])
     })

@@ -159,6 +159,7 @@ fn a_path_stays_unless_a_part_of_it_looks_like_a_secret() {
     for (text, stays) in [
         ("on socket \"/var/run/postgresql/.s.PGSQL.5432\" failed", true),
         ("/etc/mysql/mariadb.conf.d/90-tierce.cnf: Permission denied", true),
+        ("see 90-tierce.cnf", true),
         ("saved in /var/lib/postgresql/17/main.saved-20260131T120000Z", true),
         ("/var/lib/hooks/x7Kq9ZpL2mW4", false),
         ("/hooks/summer-2024", false),

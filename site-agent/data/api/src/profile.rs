@@ -39,6 +39,9 @@ pub struct ServiceUnit {
     pub name: String,
     /// Further lines for the section `[Service]` of Tierce's drop-in, which lasts until a reboot.
     pub overrides: Vec<String>,
+    /// Lines that make the server start as a standby, whatever its own files say. They outlast
+    /// a reboot, because an enabled unit can start before the agent (D3).
+    pub standby_overrides: Vec<String>,
 }
 
 /// Files in the data directory that decide whether a restarted server accepts writes (D3).

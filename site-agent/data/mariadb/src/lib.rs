@@ -104,6 +104,8 @@ struct ServerProcess {
     privilege_scan: BackgroundScan,
     closed_log: ClosedLogProbe,
     revocation_error: Option<String>,
+    /// How many repairs in a row have found a session that waits for a backup's lock.
+    backup_wait_count: u8,
 }
 
 pub struct Mariadb {
@@ -261,6 +263,10 @@ impl Mariadb {
             let warning = connection.warning(status.is_read_only);
             observation.warnings.entry(WarningKind::Other).or_insert(warning);
         }
+        if self.process.borrow().backup_wait_count > 1 && !status.is_read_only {
+            let text = "clients wait for the lock of a backup; end it if it hangs";
+            observation.warnings.insert(WarningKind::Other, text.to_owned());
+        }
         if let Some(text) = self.process.borrow().revocation_error.clone() {
             observation.warnings.entry(WarningKind::Other).or_insert(text);
         }
@@ -312,7 +318,7 @@ impl Mariadb {
 impl Driver for Mariadb {
     fn profile(spec: &StoreSpec) -> Result<Profile> {
         let settings = Settings::parse(&spec.params)?;
-        let overrides = vec![format!("Environment=\"MYSQLD_OPTS={STANDBY_OPTIONS}\"")];
+        let standby_overrides = vec![format!("Environment=\"MYSQLD_OPTS={STANDBY_OPTIONS}\"")];
         let socket_folder = settings.socket.parent().map(Path::to_owned);
         Ok(Profile {
             user: settings.user,
@@ -321,7 +327,11 @@ impl Driver for Mariadb {
             directory_option: "--datadir=",
             secret_files: vec![settings.credentials],
             creatable_paths: socket_folder.into_iter().chain([settings.log]).collect(),
-            unit: settings.unit.map(|name| ServiceUnit { name, overrides }),
+            unit: settings.unit.map(|name| ServiceUnit {
+                name,
+                overrides: Vec::new(),
+                standby_overrides,
+            }),
             ..Profile::default()
         })
     }
@@ -405,6 +415,9 @@ impl Driver for Mariadb {
             // Opens the second session while there is room. A full server is reported as busy.
             let _ = self.with_session(async |_| Ok(())).await;
             session.run(&[RESTORE_DURABILITY]).await?;
+            let is_blocked = primary::has_backup_wait(session).await.unwrap_or(false);
+            let count = self.process.borrow().backup_wait_count.saturating_add(1);
+            self.process.borrow_mut().backup_wait_count = if is_blocked { count } else { 0 };
             let status = self.read_status(session).await?;
             if status.is_read_only {
                 session.stop_appliers(&status.foreign_connections).await?;

@@ -63,6 +63,11 @@ pub(crate) async fn end_blocking_seeds(session: &mut Session) -> Result<()> {
     session.kill_sessions(&seeds).await.map(drop)
 }
 
+/// True if `BACKUP STAGE` or `FLUSH TABLES WITH READ LOCK` holds another session up just now.
+pub(crate) async fn has_backup_wait(session: &mut Session) -> Result<bool> {
+    Ok(!session.find_sessions("state = 'Waiting for backup lock'").await?.is_empty())
+}
+
 /// Takes the text of `PROMOTED_FILE`. Returns `None` if that is incomplete.
 pub(crate) fn lists_any(marker: &str, pids: &[i32]) -> Option<bool> {
     let words = marker.strip_suffix('\n')?.split(' ');

@@ -167,7 +167,9 @@ impl Options {
 
     pub(crate) fn boot_problem(&self) -> Option<&'static str> {
         if !self.starts_as_standby() {
-            return Some("it would accept writes after a restart: install 90-tierce.cnf");
+            return Some(
+                "its option files allow writes after a restart; let 90-tierce.cnf apply last",
+            );
         }
         // The server cannot show this, because `flashback` starts a log under another name.
         if self.get("log_bin").is_none() {

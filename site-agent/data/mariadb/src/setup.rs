@@ -119,7 +119,9 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
         format!("set {}", own_options.join(", ")),
         format!("store the password in {credentials}"),
     ]);
-    plan.changes.extend(settings.unit.iter().map(|unit| format!("disable {unit} at boot")));
+    plan.changes.extend(
+        settings.unit.iter().map(|unit| format!("disable {unit} at boot, and add drop-ins")),
+    );
     plan.changes.push("restart the server".into());
     if !request.apply {
         return Ok(plan);

@@ -61,6 +61,7 @@ impl Params {
             name,
             // Debian's stop command fails the unit if a signal has stopped the server already.
             overrides: ["ExecStop=", "KillSignal=SIGINT", "KillMode=mixed"].map(Into::into).into(),
+            standby_overrides: Vec::new(),
         });
         let unlogged_tables = spec.param("unlogged-tables");
         ensure!(

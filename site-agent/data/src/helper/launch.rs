@@ -23,6 +23,7 @@ use super::Helper;
 use super::processes::ServerMatcher;
 
 const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
+const PERSISTENT_UNIT_DIR: &str = "/etc/systemd/system";
 /// At shutdown the agent hands the ticket over first, and systemd stops the server after that.
 const SHUTDOWN_ORDER: &str = "Before=tierce-resources.target";
 /// No target wants the server, so `systemctl isolate` would stop it.
@@ -72,7 +73,7 @@ impl Helper {
         let has_systemd = Placement::from_environment().is_some_and(|p| p.slice.is_some());
         match &self.profile.unit {
             Some(unit) if has_systemd && self.is_server_running()? => {
-                install_drop_in(unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n"))
+                install_drop_ins(unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n"))
             }
             _ => Ok(()),
         }
@@ -103,9 +104,9 @@ impl Helper {
         let drop_in = format!(
             "[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\nStartLimitIntervalSec=0\n\
              [Service]\nSlice={slice}\nRestart=no\nOOMPolicy=continue\n{}\n",
-            unit.overrides.join("\n")
+            [&*unit.overrides, &*unit.standby_overrides].concat().join("\n")
         );
-        install_drop_in(unit, &drop_in)?;
+        install_drop_ins(unit, &drop_in)?;
         // A start would do nothing if systemd has not noticed the end of the last server yet.
         systemctl(&["restart", "--no-block", "--", &unit.name])?;
         let result = self.wait_for_process(has_job_ended);
@@ -196,15 +197,29 @@ impl Helper {
     }
 }
 
-/// Leaves a drop-in alone if it begins with `content`.
-fn install_drop_in(unit: &ServiceUnit, content: &str) -> Result<()> {
+/// `runtime_content` lasts until a reboot. Its file sorts after the persistent one, and so wins.
+fn install_drop_ins(unit: &ServiceUnit, runtime_content: &str) -> Result<()> {
     ensure!(!unit.name.contains('/'), "{} is not the name of a unit", unit.name);
-    let directory = Path::new(RUNTIME_UNIT_DIR).join(format!("{}.d", unit.name));
-    let path = directory.join("tierce-data.conf");
-    if !fs::read_to_string(&path).is_ok_and(|present| present.starts_with(content)) {
-        fs::create_dir_all(directory)?;
-        AtomicWrite::volatile().keep_permissions().write(&path, content)?;
-        systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    let path = |root: &str, name| Path::new(root).join(format!("{}.d", unit.name)).join(name);
+    if !unit.standby_overrides.is_empty() {
+        let content = format!(
+            "# Tierce starts this server as a standby.\n[Service]\n{}\n",
+            unit.standby_overrides.join("\n")
+        );
+        // With a read-only `/etc`, the server's own file still has the rule, and status checks it.
+        let file = path(PERSISTENT_UNIT_DIR, "tierce-boot.conf");
+        let _ = install_drop_in(&file, &content, AtomicWrite::durable());
+    }
+    let file = path(RUNTIME_UNIT_DIR, "tierce-data.conf");
+    install_drop_in(&file, runtime_content, AtomicWrite::volatile())
+}
+
+/// Leaves a drop-in alone if it begins with `content`.
+fn install_drop_in(path: &Path, content: &str, writer: AtomicWrite) -> Result<()> {
+    if !fs::read_to_string(path).is_ok_and(|present| present.starts_with(content)) {
+        fs::create_dir_all(path.with_file_name(""))?;
+        writer.keep_permissions().write(path, content)?;
+        systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(path)))?;
     }
     Ok(())
 }

@@ -80,7 +80,11 @@ impl Settings {
         let arguments = self.server_arguments("systemd").join("\" \"");
         let program = Path::new("/usr/bin").join(self.program("server"));
         let start = format!("ExecStart=\"{}\" \"{arguments}\"", program.display());
-        Some(ServiceUnit { name: self.unit.clone()?, overrides: vec!["ExecStart=".into(), start] })
+        Some(ServiceUnit {
+            name: self.unit.clone()?,
+            overrides: Vec::new(),
+            standby_overrides: vec!["ExecStart=".into(), start],
+        })
     }
 }
 

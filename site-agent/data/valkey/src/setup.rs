@@ -95,7 +95,9 @@ pub async fn set_up(driver: &str, request: &SetupRequest) -> Result<SetupPlan> {
         plan.changes.push("require a new password, WHICH ALL CLIENTS THEN NEED".into());
     }
     plan.changes.push(format!("store the password in {password_path}"));
-    plan.changes.extend(settings.unit.iter().map(|unit| format!("disable {unit} at boot")));
+    plan.changes.extend(
+        settings.unit.iter().map(|unit| format!("disable {unit} at boot, and add drop-ins")),
+    );
     plan.changes.push("save and restart the server".into());
     if !request.apply {
         return Ok(plan);

@@ -12,12 +12,13 @@ const WELL_KNOWN_TERMS: &[&str] = &[
     "ip6", "ipv4", "ipv6", "md5", "ospfv2", "p2p", "sha256", "sha512", "utf-8", "utf8", "v1", "v2",
     "v3", "x86", "x86_64",
 ];
-/// The SQL states, event types and character sets in the error messages of MariaDB.
+/// The SQL states, event types, character sets and files in the messages about MariaDB.
 const MARIADB_TERMS: &[&str] = &[
     "08S01",
     "42S01",
     "42S02",
     "42S22",
+    "90-tierce.cnf",
     "Delete_rows_v1",
     "HY000",
     "Update_rows_v1",

@@ -66,6 +66,23 @@ impl fmt::Display for Loss {
     }
 }
 
+/// The rule that bounds the loss of a promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum AllowedLoss {
+    Configured(MaxLoss),
+    /// The stopped primary has all writes, and usually returns (D4).
+    PlannedStop,
+}
+
+impl fmt::Display for AllowedLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Configured(limit) => write!(f, "{limit} may be lost"),
+            Self::PlannedStop => f.write_str("nothing may be lost after a planned stop"),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum PromotionBlocker {
     #[error("it has not reported its copy")]
@@ -80,8 +97,8 @@ pub enum PromotionBlocker {
     UnrelatedHistory,
     #[error("its copy has diverged by {extra_writes}, and a takeover would lose {loss}")]
     Diverged { extra_writes: LogAmount, loss: Loss },
-    #[error("a takeover would lose {loss}, but {allowed} may be lost")]
-    TooFarBehind { loss: Loss, allowed: MaxLoss },
+    #[error("a takeover would lose {loss}, but {allowed}")]
+    TooFarBehind { loss: Loss, allowed: AllowedLoss },
     #[error("no copy was promoted yet, and the copy at {0} may be newer")]
     OtherCopyMayBeNewer(CopyName),
     #[error("its copy is paused")]
@@ -363,12 +380,12 @@ impl ReplicationState {
                     self.latest_fork().is_some_and(|head| head.copy.site() == name.site());
                 let planned = self.primary_demoted
                     && (ownership.is_planned_move || is_same_site && name.node().is_some());
-                let allowed = if planned {
-                    MaxLoss::Log(self.amount_in_store_unit(0))
+                let (max_loss, allowed) = if planned {
+                    (MaxLoss::Log(self.amount_in_store_unit(0)), AllowedLoss::PlannedStop)
                 } else {
-                    self.max_loss
+                    (self.max_loss, AllowedLoss::Configured(self.max_loss))
                 };
-                if rules::d2_loss_is_allowed(loss, allowed, offset >= self.floor) {
+                if rules::d2_loss_is_allowed(loss, max_loss, offset >= self.floor) {
                     return Ok(Some(loss));
                 }
                 PromotionBlocker::TooFarBehind { loss, allowed }

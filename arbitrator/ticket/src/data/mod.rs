@@ -42,7 +42,7 @@ pub use crate::rules::{
 };
 pub use amount::{LogAmount, MaxLoss, ParseAmountError, Unit};
 pub use attempt::DisplacedPrimary;
-pub use loss::{Certainty, Lineage, Loss, PromotionBlocker};
+pub use loss::{AllowedLoss, Certainty, Lineage, Loss, PromotionBlocker};
 pub use maintenance::Maintenance;
 pub use manager::{
     CopyContext, CopyManager, CopyStep, NoStandbyPolicy, PromotionRank, RejoinPolicy, ServiceIntent,

@@ -264,6 +264,7 @@ fn commands_to_publish_health(
 /// Checks the free disk space and each ticket's prerequisites once a second.
 pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
     let mut links = None;
+    let (mut gaps_read_at, mut gaps) = (None, Vec::new());
     loop {
         let mut conflicts = super::shared_services::find_blocked_tickets(&shared).await;
         for name in shared.config().tickets_with_freeze_policy() {
@@ -281,11 +282,16 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
             let rivals = rivals.await.flatten().unwrap_or_default();
             conflicts.extend(rivals.into_iter().map(|(name, rival)| (name, rival.to_string())));
         }
-        let gaps = shared.member.inspect(|member, _| {
-            Some(find_missing_endpoints(member.registry()?, &member.settings().name))
+        // This visits each ticket on the lease's thread, so it runs only after a change.
+        let search = shared.member.inspect(move |member, _| {
+            let registry = member.registry().filter(|r| Some(r.last_applied()) != gaps_read_at)?;
+            let gaps = find_missing_endpoints(registry, &member.settings().name);
+            Some((Some(registry.last_applied()), gaps))
         });
-        let gaps = gaps.await.flatten().unwrap_or_default();
-        let agent = shared.clone();
+        if let Some(Some(result)) = search.await {
+            (gaps_read_at, gaps) = result;
+        }
+        let (agent, gaps) = (shared.clone(), gaps.clone());
         let check = spawn_blocking(move || {
             let config = agent.config();
             let has_addresses = config.tickets.iter().any(|ticket| !ticket.addresses.is_empty());

@@ -46,7 +46,7 @@ pub(crate) async fn serve_worker(worker: Rc<Worker>, listener: Listener) -> Resu
 /// A client that hangs up cancels its action.
 async fn handle_connection(worker: Rc<Worker>, mut connection: Connection) -> Option<()> {
     let request: Request = connection.receive().await.ok()?;
-    let is_outdated = if request.may_replace_observer && request.action == Action::Observe {
+    let is_outdated = if request.is_poll && request.action == Action::Observe {
         // An upgrade waits while the server is busy, because a successor could not connect.
         let is_dispensable =
             !matches!(worker.last_health.get(), StoreHealth::Busy | StoreHealth::Stuck);

@@ -137,8 +137,7 @@ impl Worker {
             Action::Observe => {
                 let time_limit = BUSY_AFTER.min(request.remaining_time() / 2);
                 let mut observation = Box::new(self.observe(time_limit).await?);
-                // Only the copy's task sets this flag. A monitor may run outside of the agent.
-                if request.may_replace_observer {
+                if request.is_poll {
                     observation.notices = self.driver.take_notices();
                 }
                 return Ok(Response::Observation(observation));

@@ -210,8 +210,8 @@ impl DataDriver {
         time_limit: Duration,
     ) -> Result<StoreObservation, DriverError> {
         let request = self.request(Action::Observe, time_limit);
-        validate_observation(self.send(&Request { may_replace_observer: true, ..request }).await?)
-            .inspect(|observation| {
+        validate_observation(self.send(&Request { is_poll: true, ..request }).await?).inspect(
+            |observation| {
                 for notice in observation.notices.iter().take(MAX_STORE_NOTICES) {
                     let notice =
                         format_truncated_note("", &notice.replace(char::is_control, " "), "");
@@ -220,7 +220,8 @@ impl DataDriver {
                 if observation.role == CopyRole::Primary {
                     self.record_primary_time();
                 }
-            })
+            },
+        )
     }
 
     /// Describes a demoted primary as a standby that is down. Returns `None` unless it has stopped,

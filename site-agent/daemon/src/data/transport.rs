@@ -45,7 +45,7 @@ impl DataDriver {
         else {
             // A working observer answers in time even for a silent server. But this process may
             // have been frozen itself, so the observer gets a second chance.
-            if request.may_replace_observer {
+            if request.is_poll {
                 let retry = self.request(Action::Observe, time_limit);
                 if timeout(time_limit, self.call_observer(&retry)).await.is_err() {
                     self.kill_observer().await;
@@ -63,7 +63,7 @@ impl DataDriver {
             Action::Start | Action::Restart | Action::Check | Action::Snapshot(_) => {}
             _ => {
                 let mut reply = self.call_observer(request).await;
-                if reply.is_none() && request.may_replace_observer {
+                if reply.is_none() && request.is_poll {
                     self.replace_observer().await?;
                     reply = self.call_observer(request).await;
                 }

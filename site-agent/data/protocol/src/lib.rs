@@ -159,8 +159,9 @@ pub struct Request {
     pub deadline: Duration,
     /// The time since boot at which the caller has decided on the action.
     pub issued_at: Duration,
-    /// The caller starts a new observer if this one is missing, hangs or is outdated.
-    pub may_replace_observer: bool,
+    /// The agent's own poll of the copy. Only that replaces an observer that is missing, hangs or
+    /// is outdated, and only that logs the driver's notices.
+    pub is_poll: bool,
     /// No other copy has the data, so a planned demotion waits even for a stuck server (O3).
     pub is_last_good_copy: bool,
 }
@@ -169,14 +170,7 @@ impl Request {
     pub fn new(store: StoreSpec, action: Action, time_limit: Duration) -> Self {
         let issued_at = boottime();
         let deadline = issued_at.saturating_add(time_limit);
-        Self {
-            store,
-            action,
-            deadline,
-            issued_at,
-            may_replace_observer: false,
-            is_last_good_copy: false,
-        }
+        Self { store, action, deadline, issued_at, is_poll: false, is_last_good_copy: false }
     }
 
     pub fn remaining_time(&self) -> Duration {

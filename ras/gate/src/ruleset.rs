@@ -28,6 +28,9 @@
 //! The tag is the packet's priority, because other rules overwrite the mark and route by it, and
 //! can turn connection tracking off. Routing resets the priority, hence the second round.
 //!
+//! A new destination before routing can lead to a local container, so that tag must survive rules
+//! for traffic classes. It is the packet type "other host", which IP never passes to `prerouting`.
+//!
 //! Attribute numbers are those of `linux/netfilter/nf_tables.h`.
 
 use crate::gate::ShutPolicy;
@@ -41,7 +44,7 @@ pub(crate) const TABLE_NAME: &str = "tierce";
 pub(crate) const SELF_TEST_SET_NAME: &str = "probe";
 /// An empty set, whose name has the version of the rules. It tells a later process whether it may
 /// adopt the table. A new version shuts the addresses of a holder that upgrades.
-pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout4";
+pub(crate) const LAYOUT_MARKER_SET_NAME: &str = "layout5";
 /// A bridge uses `i32::MIN` to skip the chains that a packet has passed already.
 const FIRST_CHAIN_PRIORITY: i32 = i32::MIN + 1;
 /// Connection tracking uses `i32::MAX` to confirm the packets that no chain has dropped.
@@ -258,6 +261,10 @@ impl<'a> NftBatch<'a> {
                 put_meta_load(out, NFT_META_PRIORITY);
                 put_comparison(out, NFT_CMP_EQ, &field.tag().to_ne_bytes());
             }
+            if let Some(packet_type) = action.required_packet_type() {
+                put_meta_load(out, NFT_META_PKTTYPE);
+                put_comparison(out, NFT_CMP_EQ, &[packet_type]);
+            }
             if let Some(set) = action.required_set(v6) {
                 let (offset, len) = address_offset_and_len(table, v6, field);
                 put_payload_load(out, NFT_PAYLOAD_NETWORK_HEADER, offset, len);
@@ -358,6 +365,9 @@ const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
 const NFT_CMP_EQ: u32 = 0;
 const NFT_CMP_NEQ: u32 = 1;
 const NFT_META_PRIORITY: u32 = 2;
+const NFT_META_PKTTYPE: u32 = 19;
+const PACKET_HOST: u8 = 0;
+const PACKET_OTHERHOST: u8 = 3;
 pub(crate) const IPPROTO_TCP: u8 = 6;
 
 fn put_meta_load(out: &mut MessageBuilder, key: u32) {
@@ -367,15 +377,19 @@ fn put_meta_load(out: &mut MessageBuilder, key: u32) {
     });
 }
 
-fn put_priority_store(out: &mut MessageBuilder, priority: u32) {
+fn put_meta_store(out: &mut MessageBuilder, key: u32, value: &[u8]) {
     put_expression(out, "immediate", |out| {
         out.put_be32(1, 1);
-        out.put_nested(2, |out| out.put_attr(1, &priority.to_ne_bytes()));
+        out.put_nested(2, |out| out.put_attr(1, value));
     });
     put_expression(out, "meta", |out| {
-        out.put_be32(2, NFT_META_PRIORITY);
+        out.put_be32(2, key);
         out.put_be32(3, 1);
     });
+}
+
+fn put_priority_store(out: &mut MessageBuilder, priority: u32) {
+    put_meta_store(out, NFT_META_PRIORITY, &priority.to_ne_bytes());
 }
 
 /// Matches if the loaded address is in `match_set`, and is not open.
@@ -429,10 +443,13 @@ fn put_counted_verdict(out: &mut MessageBuilder, code: u32) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RuleAction {
     Drop,
-    /// This and the next two actions apply only to the addresses in `forwarded`.
+    /// This and the next three actions apply only to the addresses in `forwarded`.
     Tag,
-    AcceptForwarded,
+    AcceptAsOtherHost,
+    RestoreHostType,
     DropForwarded,
+    /// Applies to a packet with any address.
+    DropOtherHost,
     /// Removes the tag if the field still has a shut, forwarded address.
     UntagUnchanged,
     /// Like `UntagUnchanged`, but also accepts the packet.
@@ -457,16 +474,25 @@ impl RuleAction {
         )
     }
 
+    fn required_packet_type(self) -> Option<u8> {
+        match self {
+            Self::AcceptAsOtherHost => Some(PACKET_HOST),
+            Self::RestoreHostType | Self::DropOtherHost => Some(PACKET_OTHERHOST),
+            _ => None,
+        }
+    }
+
     /// Names the set in which the address must be. It must also be shut.
     fn required_set(self, v6: bool) -> Option<&'static str> {
         match self {
             Self::Drop => Some(guarded_set_name(v6)),
             Self::Tag
-            | Self::AcceptForwarded
+            | Self::AcceptAsOtherHost
+            | Self::RestoreHostType
             | Self::DropForwarded
             | Self::UntagUnchanged
             | Self::AcceptUnchanged => Some(forwarded_set_name(v6)),
-            Self::Untag | Self::DropTagged => None,
+            Self::Untag | Self::DropTagged | Self::DropOtherHost => None,
             Self::RejectWithReset
             | Self::RejectWithIcmp
             | Self::AcceptReset
@@ -476,9 +502,15 @@ impl RuleAction {
 
     fn encode(self, out: &mut MessageBuilder, v6: bool, field: AddressField) {
         match self {
-            Self::Drop | Self::DropForwarded | Self::DropTagged => put_counted_verdict(out, 0),
+            Self::Drop | Self::DropForwarded | Self::DropTagged | Self::DropOtherHost => {
+                put_counted_verdict(out, 0);
+            }
             Self::Tag => put_priority_store(out, field.tag()),
-            Self::AcceptForwarded => put_counted_verdict(out, 1),
+            Self::AcceptAsOtherHost => {
+                put_meta_store(out, NFT_META_PKTTYPE, &[PACKET_OTHERHOST]);
+                put_counted_verdict(out, 1);
+            }
+            Self::RestoreHostType => put_meta_store(out, NFT_META_PKTTYPE, &[PACKET_HOST]),
             Self::UntagUnchanged | Self::Untag => put_priority_store(out, 0),
             Self::AcceptUnchanged => {
                 put_priority_store(out, 0);
@@ -527,20 +559,19 @@ struct ChainSpec {
 fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
     use AddressField::{Destination, Source};
     use RuleAction::{
-        AcceptForwarded, AcceptReset, AcceptUnchanged, AcceptUnreachable, Drop, DropForwarded,
-        DropTagged, RejectWithIcmp, RejectWithReset, Tag, Untag, UntagUnchanged,
+        AcceptAsOtherHost, AcceptReset, AcceptUnchanged, AcceptUnreachable, Drop, DropForwarded,
+        DropOtherHost, DropTagged, RejectWithIcmp, RejectWithReset, RestoreHostType, Tag, Untag,
+        UntagUnchanged,
     };
     match table {
         TableFamily::Inet => &[
-            // A packet between two shut addresses keeps only the second tag, and so is dropped.
             ChainSpec {
                 name: "prerouting",
                 hook: 0,
                 priority: FIRST_CHAIN_PRIORITY,
                 rules: &[
                     (Source, Tag),
-                    (Destination, Tag),
-                    (Destination, AcceptForwarded),
+                    (Destination, AcceptAsOtherHost),
                     (Destination, RejectWithReset),
                     (Destination, RejectWithIcmp),
                     (Destination, Drop),
@@ -551,8 +582,8 @@ fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
                 hook: 0,
                 priority: LAST_CHAIN_PRIORITY,
                 rules: &[
-                    (Destination, UntagUnchanged),
-                    (Destination, DropTagged),
+                    (Destination, RestoreHostType),
+                    (Destination, DropOtherHost),
                     (Source, AcceptUnchanged),
                     (Source, Untag),
                     (Source, DropForwarded),
@@ -564,6 +595,7 @@ fn chain_specs(table: TableFamily) -> &'static [ChainSpec] {
                 priority: FIRST_CHAIN_PRIORITY,
                 rules: &[(Destination, Drop)],
             },
+            // A packet between two shut addresses keeps only the second tag, and so is dropped.
             ChainSpec {
                 name: "forward",
                 hook: 2,

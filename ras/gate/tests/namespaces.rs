@@ -366,7 +366,7 @@ fn new_gate_adopts_guarded_and_open_addresses() {
                 <= Duration::from_secs(30)
         );
         // A different layout replaces the table: all addresses stay guarded, but are shut.
-        lab.run_nft("delete set inet tierce layout4");
+        lab.run_nft("delete set inet tierce layout5");
         let mut third = Gate::install(RenewalMethod::Auto).unwrap();
         let state = third.list_guarded_addresses().unwrap();
         assert_eq!(state.len(), 2);

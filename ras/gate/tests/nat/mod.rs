@@ -68,7 +68,9 @@ fn forwarding_standby_drops_translated_sources_but_passes_the_holder() {
          add rule ip t c udp sport 5000-5001 snat to {service}; \
          add rule ip t c ip saddr 10.98.0.2 masquerade; \
          add chain ip t d {{ type nat hook prerouting priority -100; }}; \
-         add rule ip t d ip daddr {published} dnat to 10.98.0.2"
+         add rule ip t d ip daddr {published} dnat to 10.98.0.2; \
+         add chain ip t q {{ type filter hook prerouting priority -150; }}; \
+         add rule ip t q udp dport 6000 meta priority set 1:10"
     ));
     let mut gate = lab.run_in_holder(|| install_gate(RenewalMethod::Auto, &[service, published]));
     for address in [service, published].map(parse_ip) {

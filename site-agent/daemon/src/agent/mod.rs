@@ -222,6 +222,7 @@ async fn run_in_role(
         tokio::spawn(crate::clones::update_machine_record(config.clone()));
     }
     let active_config = SharedConfig::new(config.clone());
+    signals.config = Some(active_config.clone());
     crate::trail::spawn_delivery(active_config.clone())
         .and_then(|()| crate::control::readers::spawn(active_config.clone()))
         .map_err(StartError::io("cannot start a thread"))?;

@@ -9,11 +9,14 @@ use nix::sys::signal::{
 use tierce_api::control::RestartMode;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::ExitAction;
+use super::copies::spawn_shutdown_preparations;
 use super::site_file::ApplyRequest;
 use super::site_stop::SiteStop;
+use crate::shared::SharedConfig;
 
 pub(super) struct SignalListener {
     sigterm: Signal,
@@ -23,6 +26,10 @@ pub(super) struct SignalListener {
     /// Has a sender only on the nodes of a site.
     pub(super) site_files: mpsc::Receiver<Box<ApplyRequest>>,
     pub(super) site_stop: SiteStop,
+    /// Until this is set, a termination waits for no preparation.
+    pub(super) config: Option<SharedConfig>,
+    /// Set by the first termination signal. The last task to end passes the signal on.
+    preparations: Option<JoinSet<()>>,
 }
 
 /// How long a signal may take to get from tokio's signal handler to `SignalListener::recv`.
@@ -44,20 +51,37 @@ impl SignalListener {
             accepted_restart: crate::control::restart::subscribe(),
             site_files: mpsc::channel(1).1,
             site_stop: SiteStop::disabled(),
+            config: None,
+            preparations: None,
         })
     }
 
     pub(super) async fn recv(&mut self) -> SignalAction {
         loop {
             let action = self.recv_undelayed().await;
-            if !matches!(action, SignalAction::Terminate) || !self.site_stop.announce_leave() {
+            if !matches!(action, SignalAction::Terminate)
+                || !self.start_preparations() && !self.site_stop.announce_leave()
+            {
                 return action;
             }
         }
     }
 
+    /// Returns true if the termination must wait for them. A second signal ends that wait.
+    fn start_preparations(&mut self) -> bool {
+        let config = self.config.as_ref().filter(|_| self.preparations.is_none());
+        let tasks = config.map(|config| spawn_shutdown_preparations(&config.get()));
+        !self.preparations.insert(tasks.unwrap_or_default()).is_empty()
+    }
+
     async fn recv_undelayed(&mut self) -> SignalAction {
+        let prepared = async {
+            let tasks = self.preparations.as_mut().filter(|tasks| !tasks.is_empty())?;
+            while tasks.join_next().await.is_some() {}
+            Some(())
+        };
         tokio::select! {
+            Some(()) = prepared => SignalAction::Terminate,
             _ = self.sigterm.recv() => SignalAction::Terminate,
             _ = self.sigint.recv() => SignalAction::Terminate,
             Some(()) = self.site_stop.leave_permit.recv() => SignalAction::Terminate,
@@ -86,6 +110,6 @@ impl SignalListener {
                 return true;
             }
         }
-        self.site_stop.is_node_leaving()
+        self.preparations.is_some()
     }
 }

@@ -7,11 +7,13 @@
 //! - `node` runs the tasks on each node of a multi-node site.
 //! - `progress` computes the log offsets by which a primary bounds the data loss.
 //! - `drain` delays the release of a ticket until the next holder has all the data.
+//! - `shutdown` prepares the primaries' handover before the agent stops.
 
 mod drain;
 mod host;
 pub(super) mod node;
 mod progress;
+mod shutdown;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +29,7 @@ use tokio::time::sleep;
 
 pub(super) use drain::release_after_catch_up;
 use host::CopyHost;
+pub(super) use shutdown::spawn_shutdown_preparations;
 
 use super::config_sync::all_site_configs_match;
 use super::start_failure::try_hand_over;

@@ -87,7 +87,8 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
 fi
 if [ "$1" = 0 ]; then
 	tierce-agent release-units || exit 1
-	rm -f /run/systemd/system/*.d/tierce-data.conf /etc/systemd/system/*.d/tierce-boot.conf
+	rm -f /run/systemd/system/*.d/tierce-data.conf
+	rm -f /run/systemd/system/*.d/tierce-boot*.conf /etc/systemd/system/*.d/tierce-boot*.conf
 	systemctl disable tierce-agent tierce-gate tierce-guard tierce-arbitrator tierce-drill.timer || :
 fi
 

@@ -16,7 +16,7 @@ pub(crate) fn parse_request(driver: &str, arguments: &[&str]) -> Result<Request>
         ["processes"] => Action::ListProcesses,
         ["check"] => Action::Check,
         ["reconcile"] => Action::Reconcile,
-        ["release-log"] => Action::ReleaseLog,
+        ["reconcile-paused"] => Action::ReconcilePaused,
         ["check-promotion"] => Action::CheckPromotion,
         ["start"] => Action::Start,
         ["restart"] => Action::Restart,

@@ -150,7 +150,9 @@ impl Worker {
             {
                 Priority::StandbyRemoval
             }
-            Action::Reconcile | Action::ReleaseLog | Action::CheckPromotion => Priority::Background,
+            Action::Reconcile | Action::ReconcilePaused | Action::CheckPromotion => {
+                Priority::Background
+            }
             Action::Prepare => Priority::Preparation,
             Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
             Action::Demote(Urgency::Emergency) => Priority::EmergencyDemotion,
@@ -201,7 +203,7 @@ impl Worker {
             Action::Seed(source) => return driver.seed(source).await.map(Response::Saved),
             Action::Snapshot(target) => return driver.snapshot(target).await.map(Response::Paths),
             Action::Reconcile => driver.reconcile().await?,
-            Action::ReleaseLog => driver.release_log().await?,
+            Action::ReconcilePaused => driver.reconcile_paused().await?,
             Action::CheckPromotion => driver.check_promotion().await,
             Action::Start => driver.start().await?,
             Action::Restart => driver.restart().await?,

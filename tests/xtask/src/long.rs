@@ -237,6 +237,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "mariadb-accidents",
                 "mariadb-closed-log",
                 "mariadb-feed",
+                "mariadb-standby",
                 "patroni-accidents",
                 "patroni-backups",
                 "patroni-lost-disk",

@@ -179,7 +179,7 @@ impl DataDriver {
         if self.is_script() {
             return Ok(());
         }
-        let action = if is_paused { Action::ReleaseLog } else { Action::Reconcile };
+        let action = if is_paused { Action::ReconcilePaused } else { Action::Reconcile };
         self.call(action, time_limit).await.map(drop)
     }
 

@@ -32,7 +32,10 @@ pub enum HelperRequest {
     },
     ReadSecret(PathBuf),
     ChangeFile(FileChange),
-    /// Starts the unit, and answers false if the machine has no such unit.
+    ReconcileUnit {
+        has_boot_rule: bool,
+    },
+    /// Starts the unit, and answers false if the machine has no usable one.
     StartUnit,
     /// Starts `/bin/sh` with these arguments, as the store's user and in the server's cgroup.
     StartProgram(Vec<String>),
@@ -199,6 +202,16 @@ impl HelperClient {
             blocking(move || Ok(change.apply()?)).await.context(path)?;
         }
         Ok(())
+    }
+
+    /// Keeps the profile's unit from starting a writable server, also before the agent runs (D3).
+    /// `has_boot_rule` is true if the server's own files start it as a standby.
+    ///
+    /// # Errors
+    ///
+    /// Fails if systemd does, or if the unit is still unsafe.
+    pub async fn reconcile_unit(&self, has_boot_rule: bool) -> Result<()> {
+        self.call(HelperRequest::ReconcileUnit { has_boot_rule }).await
     }
 
     /// Starts the profile's unit (O6). Without one, it starts `command` in the server's cgroup, and

@@ -18,7 +18,7 @@ pub use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 pub use async_trait::async_trait;
 pub use helper::HelperClient;
 pub use notices::NoticeQueue;
-pub use profile::{Profile, RestartBarrier, ServiceUnit};
+pub use profile::{Profile, RestartBarrier, ServiceUnit, StandbyStart};
 pub use tierce_driver_protocol::{DetachOutcome, Peer, SavedData, StoreSpec, Urgency, setup};
 use tierce_ticket::data::{StandbyName, StoreObservation};
 use tokio::time::Instant;
@@ -79,8 +79,9 @@ pub trait Driver {
         Ok(())
     }
 
-    /// Replaces `reconcile` for a paused copy. It only bounds the log kept for other copies.
-    async fn release_log(&self) -> Result<()> {
+    /// Replaces `reconcile` for a paused copy. It only undoes what Tierce itself has set, where
+    /// that would harm the copy or hinder the operator.
+    async fn reconcile_paused(&self) -> Result<()> {
         Ok(())
     }
 

@@ -39,9 +39,17 @@ pub struct ServiceUnit {
     pub name: String,
     /// Further lines for the section `[Service]` of Tierce's drop-in, which lasts until a reboot.
     pub overrides: Vec<String>,
-    /// Lines that make the server start as a standby, whatever its own files say. They outlast
-    /// a reboot, because an enabled unit can start before the agent (D3).
-    pub standby_overrides: Vec<String>,
+    /// This outlasts a reboot, because an enabled unit can start before the agent (D3).
+    pub standby_start: Option<StandbyStart>,
+}
+
+/// How a unit starts its server as a standby, whatever the server's own files say.
+#[derive(Clone, Debug)]
+pub enum StandbyStart {
+    /// Replaces the unit's command with this program and its arguments.
+    Command(Vec<String>),
+    /// Sets an environment variable that the unit's command passes to the server.
+    Variable { name: &'static str, options: &'static str },
 }
 
 /// Files in the data directory that decide whether a restarted server accepts writes (D3).

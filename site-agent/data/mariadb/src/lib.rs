@@ -41,7 +41,7 @@ use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, is_same_file, run, sibling, wait_until, write_file};
 use tierce_driver_api::{
     Context as _, DetachOutcome, Driver, Error, HelperClient, NoticeQueue, Peer, Profile, Result,
-    SavedData, ServiceUnit, StoreSpec, Urgency, anyhow, async_trait, bail, ensure,
+    SavedData, ServiceUnit, StandbyStart, StoreSpec, Urgency, anyhow, async_trait, bail, ensure,
 };
 use tierce_ticket::data::{CopyRole, StandbyName, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::Mutex;
@@ -217,14 +217,24 @@ impl Mariadb {
         self.helper.is_running(&self.settings.directory).await
     }
 
-    async fn find_problem(&self, session: &mut Session) -> Result<Option<String>> {
+    async fn refresh_options(&self) -> Result<()> {
         let file_times = Some(self.settings.option_file_times());
         if self.cached_options.borrow().file_times != file_times {
-            let options = match self.settings.read_options().await {
-                Ok(options) => options,
-                Err(error) => return Ok(Some(format!("its option files are invalid: {error:#}"))),
-            };
+            let options = self.settings.read_options().await?;
             self.cached_options.replace(CachedOptions { file_times, options });
+        }
+        Ok(())
+    }
+
+    async fn reconcile_unit(&self) -> Result<()> {
+        let has_boot_rule = self.refresh_options().await.is_ok()
+            && self.cached_options.borrow().options.starts_as_standby();
+        self.helper.reconcile_unit(has_boot_rule).await
+    }
+
+    async fn find_problem(&self, session: &mut Session) -> Result<Option<String>> {
+        if let Err(error) = self.refresh_options().await {
+            return Ok(Some(format!("its option files are invalid: {error:#}")));
         }
         if let Some(problem) = self.cached_options.borrow().options.boot_problem() {
             return Ok(Some(problem.to_owned()));
@@ -279,6 +289,11 @@ impl Mariadb {
         Ok(observation)
     }
 
+    /// For a change of role. `reconcile` repeats this, and reports a failure.
+    async fn adjust_root_for(&self, session: &mut Session, role: CopyRole) {
+        let _ = Box::pin(read_only_admins::reconcile_root(session, role, &self.notices)).await;
+    }
+
     async fn leave_source(&self) -> Result<()> {
         self.with_session(async |session| {
             self.with_stall_monitor(async |m| self.stop_following(session, Some(m)).await).await
@@ -318,7 +333,8 @@ impl Mariadb {
 impl Driver for Mariadb {
     fn profile(spec: &StoreSpec) -> Result<Profile> {
         let settings = Settings::parse(&spec.params)?;
-        let standby_overrides = vec![format!("Environment=\"MYSQLD_OPTS={STANDBY_OPTIONS}\"")];
+        let standby_start =
+            Some(StandbyStart::Variable { name: "MYSQLD_OPTS", options: STANDBY_OPTIONS });
         let socket_folder = settings.socket.parent().map(Path::to_owned);
         Ok(Profile {
             user: settings.user,
@@ -330,7 +346,7 @@ impl Driver for Mariadb {
             unit: settings.unit.map(|name| ServiceUnit {
                 name,
                 overrides: Vec::new(),
-                standby_overrides,
+                standby_start,
             }),
             ..Profile::default()
         })
@@ -433,7 +449,10 @@ impl Driver for Mariadb {
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
             let revoke = read_only_admins::revoke(session, &self.settings.user, &self.notices);
-            let revocation = Box::pin(revoke).await;
+            let clients = Box::pin(revoke).await;
+            let role = if status.is_read_only { CopyRole::Standby } else { CopyRole::Primary };
+            let root = read_only_admins::reconcile_root(session, role, &self.notices);
+            let revocation = clients.and(Box::pin(root).await);
             self.process.borrow_mut().revocation_error = revocation.err().map(|e| format!("{e:#}"));
             // A failure here must not prevent the repairs below.
             let outcome = primary::end_blocking_seeds(session)
@@ -471,6 +490,19 @@ impl Driver for Mariadb {
             outcome
         })
         .await
+        .and(self.reconcile_unit().await)
+    }
+
+    /// `mariadb-upgrade` runs as root at a paused standby.
+    async fn reconcile_paused(&self) -> Result<()> {
+        self.with_session(async |session| {
+            let status = session.status().await?;
+            if system_tables::need_upgrade(&self.settings.directory, status.version).await? {
+                read_only_admins::reconcile_root(session, CopyRole::Primary, &self.notices).await?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// A long recovery goes on after this returns, and the copy's role is then `starting`.
@@ -484,8 +516,13 @@ impl Driver for Mariadb {
             self.helper.change_file(FileChange::CreateDir(folder.into(), 0o755)).await?;
         }
         let log_start = self.log_length();
+        let _ = self.reconcile_unit().await; // `reconcile` reports a failure
         self.helper.start_server(settings.server_command(), &settings.log).await?;
-        let answers = async || Ok(self.take_session().await.is_ok());
+        let answers = async || {
+            let Ok(mut session) = self.take_session().await else { return Ok(false) };
+            self.adjust_root_for(&mut session, CopyRole::Standby).await;
+            Ok(true)
+        };
         let limit = Duration::from_secs(3);
         let has_answered = tokio::time::timeout(limit, wait_until(Duration::MAX, answers)).await;
         if has_answered.is_ok() || self.is_running().await? {

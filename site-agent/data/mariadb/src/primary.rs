@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, Result, Urgency, ensure};
+use tierce_ticket::data::CopyRole;
 use tokio::time::timeout;
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, is_log_closed};
@@ -177,6 +178,7 @@ impl Mariadb {
         }
         let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
         if !answer.flag("demoted")? {
+            self.adjust_root_for(session, CopyRole::Standby).await;
             let mut limit = Duration::from_millis(200);
             while !session.try_for(limit, READ_LOCK).await? {
                 // Unlike the read lock, this one does not wait for a long UPDATE.
@@ -207,7 +209,9 @@ impl Mariadb {
         // The standby's sessions would be read-only for ever.
         session.run(&["set global tx_read_only = 0"]).await?;
         self.end_client_sessions(session).await?;
-        session.run(&["set global read_only = 0", RELEASE_LOCK]).await.map(drop)
+        session.run(&["set global read_only = 0", RELEASE_LOCK]).await?;
+        self.adjust_root_for(session, CopyRole::Primary).await;
+        Ok(())
     }
 
     async fn begin_timeline(&self, session: &mut Session, timeline: u32) -> Result<()> {

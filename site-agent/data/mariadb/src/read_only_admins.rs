@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use tierce_driver_api::{Context as _, NoticeQueue, Result};
+use tierce_ticket::data::CopyRole;
 
 use crate::session::{Session, quote};
 
@@ -17,9 +18,12 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bit 33 is `READ_ONLY ADMIN`. Bit 15 is `SUPER`, which implies it in a row from before 10.11.
 const HAS_PRIVILEGE: &str = "json_value(priv, '$.access')
     & (1 << 33 | if(json_value(priv, '$.version_id') >= 101100, 0, 1 << 15))";
-/// A condition for a row of `mysql.proc`. It goes by the words, so it is only good for a warning.
-const MAY_WRITE: &str = "convert(body using latin1)
-    rlike '(?i)(insert|update|delete|replace|truncate|create|alter|drop|call|execute)[[:space:]]'";
+/// A condition for a row of `mysql.proc`.
+const LENDS_PRIVILEGES: &str =
+    "security_type = 'DEFINER' and type <> 'FUNCTION' and db not in ('mysql', 'sys')";
+const ROOT_ROW: &str = "user = 'root' and host = 'localhost'";
+/// A key in root's row, which the server ignores. So it also travels with a backup.
+const REVOCATION_MARKER: &str = "'$.tierce_revoked'";
 
 /// Returns a condition of SQL for an account or a session.
 fn is_local_admin(driver_user: &str) -> String {
@@ -74,22 +78,56 @@ pub(crate) async fn revoke(
     outcome
 }
 
-/// Warns of a procedure that may write with the privilege of a spared account.
+/// Takes the privilege from a standby's `root@localhost` while a procedure would lend it, and gives
+/// it back afterwards. A primary's root needs it for `GRANT ALL`.
+pub(crate) async fn reconcile_root(
+    session: &mut Session,
+    role: CopyRole,
+    notices: &NoticeQueue,
+) -> Result<()> {
+    let is_standby = role == CopyRole::Standby;
+    let query = format!(
+        "select ({HAS_PRIVILEGE}) <> 0 has_privilege,
+            json_exists(priv, {REVOCATION_MARKER}) is_marked,
+            {is_standby} and current_user() <> 'root@localhost' and exists (select 1 from mysql.proc
+                where definer = 'root@localhost' and {LENDS_PRIVILEGES}) must_revoke
+        from mysql.global_priv where {ROOT_ROW}"
+    );
+    let root = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
+    let is_set = |column| root.text(column) == "1";
+    let set_row = |value| format!("update mysql.global_priv set priv = {value} where {ROOT_ROW}");
+    if is_set("must_revoke") && is_set("has_privilege") {
+        let revocation = async {
+            run_unlogged(session, &set_row(format!("json_set(priv, {REVOCATION_MARKER}, 1)")))
+                .await?;
+            run_unlogged(session, "revoke read_only admin on *.* from root@localhost").await
+        };
+        revocation.await.context("cannot revoke READ_ONLY ADMIN from root")?;
+        notices
+            .push("revoked READ_ONLY ADMIN from root, because procedures run as root".to_owned());
+    } else if !is_set("must_revoke") && is_set("is_marked") {
+        let grant = async {
+            run_unlogged(session, "grant read_only admin on *.* to root@localhost").await?;
+            run_unlogged(session, &set_row(format!("json_remove(priv, {REVOCATION_MARKER})"))).await
+        };
+        grant.await.context("cannot give READ_ONLY ADMIN back to root")?;
+        notices.push("given READ_ONLY ADMIN back to root".to_owned());
+    }
+    Ok(())
+}
+
+/// Warns of a procedure that runs as the driver, which cannot do without the privilege.
 pub(crate) async fn find_privileged_procedure(
     session: &mut Session,
     driver_user: &str,
 ) -> Result<Option<String>> {
     let query = format!(
         "set statement max_statement_time = 60, lock_wait_timeout = 60 for
-        select concat(left(concat(db, '.', name), 40), ' can write on a standby as ', user,
+        select concat(left(concat(db, '.', name), 40), ' can write on a standby as ', definer,
             '; give it another definer, or SQL SECURITY INVOKER') warning
-        from mysql.global_priv join mysql.proc on definer = concat(user, '@', host)
-        where {} and {HAS_PRIVILEGE} and security_type = 'DEFINER' and type <> 'FUNCTION'
-        and db not in ('mysql', 'sys') and ({MAY_WRITE} or exists (select 1 from mysql.proc callee
-            where callee.type = 'FUNCTION' and {MAY_WRITE}
-            and locate(concat(callee.name, '('), convert(mysql.proc.body using utf8mb3))))
+        from mysql.proc where definer = concat({}, '@localhost') and {LENDS_PRIVILEGES}
         order by 1 limit 1",
-        is_local_admin(driver_user)
+        quote(driver_user)
     );
     Ok(session.run(&[&query]).await?.all("warning").first().cloned())
 }

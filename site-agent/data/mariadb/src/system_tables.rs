@@ -42,13 +42,17 @@ pub(crate) fn record_source_version(directory: &Path, version: &str) -> Result<(
     Ok(())
 }
 
+pub(crate) async fn need_upgrade(directory: &Path, server_version: String) -> Result<bool> {
+    let directory = directory.to_owned();
+    blocking(move || Ok(is_outdated(&directory, &server_version))).await
+}
+
 pub(crate) async fn annotate(
     directory: &Path,
     version: String,
     observation: &mut StoreObservation,
 ) -> Result<()> {
-    let directory = directory.to_owned();
-    if blocking(move || Ok(is_outdated(&directory, &version))).await? {
+    if need_upgrade(directory, version).await? {
         let (kind, text) = if observation.role == CopyRole::Primary {
             (WarningKind::Other, PRIMARY_WARNING)
         } else {

@@ -38,7 +38,7 @@ use tierce_driver_api::{
 use tierce_postgresql::archive::{Archive, ArchiveTask};
 use tierce_postgresql::control::{ClusterState, PostmasterStatus};
 use tierce_postgresql::observe::{ServerStatus, StatusReader};
-use tierce_postgresql::remote::{RemoteServer, SystemIdentity};
+use tierce_postgresql::remote::{AccessMode, RemoteServer, SystemIdentity};
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::Session;
 use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
@@ -425,10 +425,10 @@ impl Driver for Patroni {
         }
         if session.query_bool("pg_is_in_recovery()").await? {
             self.healthy_at.set(None); // a move relies on the next observation (O5)
-            let _ = self.reconcile_upstream_role().await; // status shows a missing stream
+            let _ = self.reconcile_upstream_role(false).await; // status shows a missing stream
             let url = self.find_unhealthy_etcd().await;
             self.readiness.borrow_mut().unhealthy_etcd_url = url;
-            if self.readiness.borrow().write_refusal.is_some() {
+            if self.readiness.borrow().promotion_obstacle.is_some() {
                 self.check_promotion().await;
             }
         }
@@ -450,9 +450,16 @@ impl Driver for Patroni {
         self.archive_task.start_if_needed(archive, &ServerStatus::query(&session).await?).await
     }
 
+    async fn reconcile_paused(&self) -> Result<()> {
+        let _ = self.reconcile_upstream_role(true).await; // the operator may have stopped Patroni
+        Ok(())
+    }
+
     /// A Patroni that does not answer keeps the last result, and `observe` reports its silence.
     async fn check_promotion(&self) {
-        let _ = self.try_config_write().await;
+        if let Ok(obstacle) = self.find_promotion_obstacle().await {
+            self.readiness.borrow_mut().promotion_obstacle = obstacle;
+        }
     }
 
     async fn start(&self) -> Result<()> {
@@ -520,7 +527,12 @@ impl Driver for Patroni {
         }
         let (server, remote) = (self.server(), self.remote_server(&upstream.address)?);
         remote.identify(&server).await?;
-        if self.reconcile_upstream_role().await? && streams("true").await? {
+        ensure!(
+            remote.access_mode(&server).await? != AccessMode::ReadOnlyPrimary,
+            "it cannot tell {name} from a restored backup; reset default_transaction_read_only \
+             there, and set it with ALTER ROLE ALL"
+        );
+        if self.reconcile_upstream_role(false).await? && streams("true").await? {
             return Ok(());
         }
         self.status_reader.recheck_log_origin();

@@ -32,6 +32,9 @@ const TRIAL_WRITE_RETRY_PERIOD: Duration = Duration::from_millis(300);
 pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints keeps PostgreSQL \
     from opening; reseed this copy when another one is the primary";
 
+const HUNG_CYCLE_PROBLEM: &str =
+    "Patroni has stopped checking its server, or cannot log in; see: journalctl -u patroni";
+
 const WATCHDOG_PROBLEM: &str =
     "Patroni cannot open its watchdog; set its mode to off, and restart Patroni";
 
@@ -39,8 +42,8 @@ const WATCHDOG_PROBLEM: &str =
 pub(crate) struct ReadinessTracker {
     /// Comes from `reconcile`, because silent hosts would delay each observation.
     pub(crate) unhealthy_etcd_url: Option<String>,
-    /// Why the last trial write to Patroni's configuration has failed.
-    pub(crate) write_refusal: Option<String>,
+    /// What the last `check_promotion` has found.
+    pub(crate) promotion_obstacle: Option<String>,
     is_starting: bool,
     started_at: Option<SystemTime>,
     ended_starts: u8,
@@ -67,7 +70,7 @@ impl ReadinessTracker {
         let url = self.unhealthy_etcd_url.as_ref();
         let etcd =
             url.map(|url| format!("etcd at {url} accepts no writes; see: etcdctl alarm list"));
-        if let Some(blocker) = etcd.or(blocker).or_else(|| self.write_refusal.clone())
+        if let Some(blocker) = etcd.or(blocker).or_else(|| self.promotion_obstacle.clone())
             && observation.role == CopyRole::Standby
         {
             observation.warnings.insert(WarningKind::Promotion, blocker);
@@ -100,9 +103,7 @@ impl Patroni {
             where application_name in ('Patroni heartbeat', 'Patroni')
             and usesysid in (select oid from pg_roles where rolsuper)"
         );
-        let text =
-            "Patroni has stopped checking its server, or cannot log in; see: journalctl -u patroni";
-        Ok(session.query_bool(&is_overdue).await?.then(|| text.to_owned()))
+        Ok(session.query_bool(&is_overdue).await?.then(|| HUNG_CYCLE_PROBLEM.to_owned()))
     }
 
     /// Patroni neither promotes nor redirects a server that admits no session, and the
@@ -127,9 +128,20 @@ impl Patroni {
         }
     }
 
+    /// Just after the server's start, only Patroni knows whether it can log in.
+    pub(crate) async fn find_promotion_obstacle(&self) -> Result<Option<String>> {
+        let client = self.rest_client(POLL_TIMEOUT)?;
+        // `/patroni` would repeat a failed login for longer than the check may take.
+        let health = client.exchange(Method::GET, "/health", None);
+        let (refusal, health) = tokio::join!(self.try_config_write(), health);
+        let status = health.ok().and_then(|(_, body)| serde_json::from_slice::<Value>(&body).ok());
+        let lacks_login = status.is_some_and(|status| status["state"] == "unknown");
+        Ok(refusal?.or(lacks_login.then(|| HUNG_CYCLE_PROBLEM.to_owned())))
+    }
+
     /// A promotion changes the dynamic configuration, and Patroni answers reads from its cache even
     /// if it may not write. Only a failure is repeated: a write aborts an open `edit-config`.
-    pub(crate) async fn try_config_write(&self) -> Result<()> {
+    async fn try_config_write(&self) -> Result<Option<String>> {
         let client = self.rest_client(POLL_TIMEOUT)?;
         let patch = json!({ TRIAL_WRITE_KEY: UNIX_EPOCH.elapsed()?.as_micros().to_string() });
         let mut status = StatusCode::OK;
@@ -139,12 +151,11 @@ impl Patroni {
             Ok(status.is_success())
         };
         let is_accepted = wait_until(TRIAL_WRITE_RETRY_PERIOD, is_accepted).await?;
-        self.readiness.borrow_mut().write_refusal = (!is_accepted).then(|| {
+        Ok((!is_accepted).then(|| {
             format!(
                 "Patroni cannot change its configuration ({status}); see: journalctl -u patroni"
             )
-        });
-        Ok(())
+        }))
     }
 
     /// Patroni shows nothing of an etcd that only refuses writes. Silence proves nothing: Patroni

@@ -66,14 +66,15 @@ impl Patroni {
         (name.site() != self.spec.local_copy.site()).then_some((Peer { name, address }, role))
     }
 
-    /// Lets a standby connect to an upstream that is no writable primary, for as long as that is
-    /// needed and safe. Returns true if it may.
-    pub(crate) async fn reconcile_upstream_role(&self) -> Result<bool> {
+    /// Lets a standby connect to a demoted primary, for as long as that is needed and safe. Returns
+    /// true if it may. A paused copy may not, because a restore needs the pause.
+    pub(crate) async fn reconcile_upstream_role(&self, is_paused: bool) -> Result<bool> {
         let status = ServerStatus::query(&self.session().await?).await?;
         let Some((upstream, current)) = self.parse_remote_upstream(&status.restore_command) else {
             return Ok(false);
         };
-        let is_settled = status.is_streaming && current == UpstreamRole::WritablePrimary;
+        let is_settled =
+            (status.is_streaming || is_paused) && current == UpstreamRole::WritablePrimary;
         if is_settled || !status.is_standby || !self.following_marker().exists() {
             return Ok(false);
         }
@@ -81,6 +82,12 @@ impl Patroni {
         let local = &self.spec.local_copy;
         if local.node().is_some() && self.leader().await?.as_deref() != Some(local.as_str()) {
             return Ok(false);
+        }
+        if is_paused {
+            return self
+                .set_upstream(&upstream, UpstreamRole::WritablePrimary)
+                .await
+                .map(|_| false);
         }
         let role = match timeout(ROLE_CHECK_TIMEOUT, self.choose_upstream_role(&upstream, &status))
             .await
@@ -112,11 +119,9 @@ impl Patroni {
             let comparison = LogComparison::query(&server, &status, timeline, &remote).await?;
             Ok(comparison.remote_extends_local())
         };
-        Ok(match remote.access_mode(&server).await? {
-            AccessMode::ReadOnlyPrimary => UpstreamRole::Any,
-            AccessMode::Standby if has_more_log().await? => UpstreamRole::Any,
-            AccessMode::Standby | AccessMode::WritablePrimary => UpstreamRole::WritablePrimary,
-        })
+        let is_demoted = remote.access_mode(&server).await? == AccessMode::Standby;
+        let must_catch_up = is_demoted && has_more_log().await?;
+        Ok(if must_catch_up { UpstreamRole::Any } else { UpstreamRole::WritablePrimary })
     }
 
     /// Such a standby has no promotion pending, because only a detached one gets a permit. The

@@ -202,7 +202,7 @@ impl Driver for Postgresql {
         let _ = self.recheck_failover_slots().await; // `reconcile` reports a failure
     }
 
-    async fn release_log(&self) -> Result<()> {
+    async fn reconcile_paused(&self) -> Result<()> {
         self.bound_own_slots().await
     }
 

@@ -61,7 +61,7 @@ impl Params {
             name,
             // Debian's stop command fails the unit if a signal has stopped the server already.
             overrides: ["ExecStop=", "KillSignal=SIGINT", "KillMode=mixed"].map(Into::into).into(),
-            standby_overrides: Vec::new(),
+            standby_start: None,
         });
         let unlogged_tables = spec.param("unlogged-tables");
         ensure!(

@@ -1,7 +1,6 @@
 //! Starts a server in its cgroup: as the distribution's unit (O6), a transient unit, or directly.
 
 use std::env::var;
-use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,14 +15,12 @@ use nix::unistd::{setsid, write};
 use tierce_containment::{Cgroup, Registry, ReplicaContainment};
 use tierce_driver_api::ServiceUnit;
 use tierce_driver_protocol::{OWNER_ENV_VAR, SCAN_EXEMPTION_ENV_VAR};
-use tierce_sys::fs::AtomicWrite;
 use tierce_sys::process::ProgramRunner;
 
 use super::Helper;
+use super::drop_ins::{self, RUNTIME_UNIT_DIR};
 use super::processes::ServerMatcher;
 
-const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
-const PERSISTENT_UNIT_DIR: &str = "/etc/systemd/system";
 /// At shutdown the agent hands the ticket over first, and systemd stops the server after that.
 const SHUTDOWN_ORDER: &str = "Before=tierce-resources.target";
 /// No target wants the server, so `systemctl isolate` would stop it.
@@ -68,15 +65,24 @@ impl Placement {
 }
 
 impl Helper {
+    fn managed_unit(&self) -> Option<&ServiceUnit> {
+        let has_systemd = Placement::from_environment().is_some_and(|p| p.slice.is_some());
+        self.profile.unit.as_ref().filter(|_| has_systemd)
+    }
+
     /// Orders the shutdown of a unit that somebody else may have started.
     pub(crate) fn adopt_unit(&self) -> Result<()> {
-        let has_systemd = Placement::from_environment().is_some_and(|p| p.slice.is_some());
-        match &self.profile.unit {
-            Some(unit) if has_systemd && self.is_server_running()? => {
-                install_drop_ins(unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n"))
+        match self.managed_unit() {
+            Some(unit) if self.is_server_running()? => {
+                let content = format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n");
+                drop_ins::install_runtime_settings(unit, &content)
             }
             _ => Ok(()),
         }
+    }
+
+    pub(super) fn reconcile_unit(&self, has_boot_rule: bool) -> Result<()> {
+        self.managed_unit().map_or(Ok(()), |unit| drop_ins::reconcile_boot(unit, has_boot_rule))
     }
 
     /// Returns false if there is no usable unit.
@@ -88,7 +94,7 @@ impl Helper {
             return Ok(false);
         };
         let show = |property| systemctl(&["show", "--value", "-p", property, "--", &unit.name]);
-        if show("LoadState")? != "loaded" {
+        if show("LoadState")? != "loaded" || drop_ins::is_blocked(unit)? {
             return Ok(false);
         }
         let has_job_ended = || Ok(show("Job")?.is_empty());
@@ -103,10 +109,11 @@ impl Helper {
         placement.prepare_cgroup()?;
         let drop_in = format!(
             "[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\nStartLimitIntervalSec=0\n\
-             [Service]\nSlice={slice}\nRestart=no\nOOMPolicy=continue\n{}\n",
-            [&*unit.overrides, &*unit.standby_overrides].concat().join("\n")
+             [Service]\nSlice={slice}\nRestart=no\nOOMPolicy=continue\n{}\n{}",
+            unit.overrides.join("\n"),
+            unit.standby_start.as_ref().map(drop_ins::format_standby_start).unwrap_or_default()
         );
-        install_drop_ins(unit, &drop_in)?;
+        drop_ins::install_runtime_settings(unit, &drop_in)?;
         // A start would do nothing if systemd has not noticed the end of the last server yet.
         systemctl(&["restart", "--no-block", "--", &unit.name])?;
         let result = self.wait_for_process(has_job_ended);
@@ -197,34 +204,7 @@ impl Helper {
     }
 }
 
-/// `runtime_content` lasts until a reboot. Its file sorts after the persistent one, and so wins.
-fn install_drop_ins(unit: &ServiceUnit, runtime_content: &str) -> Result<()> {
-    ensure!(!unit.name.contains('/'), "{} is not the name of a unit", unit.name);
-    let path = |root: &str, name| Path::new(root).join(format!("{}.d", unit.name)).join(name);
-    if !unit.standby_overrides.is_empty() {
-        let content = format!(
-            "# Tierce starts this server as a standby.\n[Service]\n{}\n",
-            unit.standby_overrides.join("\n")
-        );
-        // With a read-only `/etc`, the server's own file still has the rule, and status checks it.
-        let file = path(PERSISTENT_UNIT_DIR, "tierce-boot.conf");
-        let _ = install_drop_in(&file, &content, AtomicWrite::durable());
-    }
-    let file = path(RUNTIME_UNIT_DIR, "tierce-data.conf");
-    install_drop_in(&file, runtime_content, AtomicWrite::volatile())
-}
-
-/// Leaves a drop-in alone if it begins with `content`.
-fn install_drop_in(path: &Path, content: &str, writer: AtomicWrite) -> Result<()> {
-    if !fs::read_to_string(path).is_ok_and(|present| present.starts_with(content)) {
-        fs::create_dir_all(path.with_file_name(""))?;
-        writer.keep_permissions().write(path, content)?;
-        systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(path)))?;
-    }
-    Ok(())
-}
-
-fn systemctl(arguments: &[&str]) -> Result<String> {
+pub(super) fn systemctl(arguments: &[&str]) -> Result<String> {
     run_tool(Command::new("systemctl").args(arguments))
 }
 

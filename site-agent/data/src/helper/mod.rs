@@ -1,5 +1,6 @@
 //! What root does for a driver. It distrusts the worker, which the store's user controls.
 
+mod drop_ins;
 mod files;
 mod launch;
 mod processes;
@@ -103,6 +104,9 @@ impl Helper {
             HelperRequest::ReadSecret(path) => to_value(self.read_secret(&path))?,
             HelperRequest::ChangeFile(change) => to_value(self.change_file(&change)?)?,
             HelperRequest::CreateRuntimeDir => to_value(self.create_runtime_dir()?)?,
+            HelperRequest::ReconcileUnit { has_boot_rule } => {
+                self.reconcile_unit(has_boot_rule).map(|()| Value::Null)?
+            }
             HelperRequest::StartUnit => to_value(self.start_unit()?)?,
             HelperRequest::StartProgram(argv) => self.start_program(&argv).map(|()| Value::Null)?,
         })

@@ -200,6 +200,15 @@ impl Valkey {
         Ok(aof_warning.or(files.disabled_line_warning()))
     }
 
+    async fn repair_boot_rule(&self) -> Result<()> {
+        let config = self.read_config().await?;
+        if !starts_as_standby(&config) {
+            let path = self.settings.config_file.canonicalize()?;
+            write_file(&path, restore_boot_rule(&config)).await?;
+        }
+        Ok(())
+    }
+
     async fn observe_running(&self, status: &ServerStatus) -> Result<StoreObservation> {
         // The storage probe ignores permissions, because they are no reason to kill a server.
         let folders = [self.settings.directory.clone(), self.settings.directory.join("tierce")];
@@ -367,14 +376,10 @@ impl Driver for Valkey {
         if status.role != CopyRole::Primary && !status.is_write_blocked {
             session.send(&[command(BLOCK_WRITES, &[])]).await?;
         }
-        let config = self.read_config().await?;
-        if !starts_as_standby(&config) {
-            let path = self.settings.config_file.canonicalize()?;
-            write_file(&path, restore_boot_rule(&config)).await?;
-        }
         self.refresh_primary_max_memory(&status).await;
         let _ = self.save_primary_max_memory().await; // `observe` reports faults of the storage
-        Ok(())
+        let repair = self.repair_boot_rule().await;
+        self.helper.reconcile_unit(repair.is_ok()).await.and(repair)
     }
 
     async fn start(&self) -> Result<()> {
@@ -399,6 +404,8 @@ impl Driver for Valkey {
         // Without cgroups, the guard spares a demoted server only if it has this variable.
         server.args(self.settings.server_arguments("no")).env("TIERCE_IN_MEMORY", "1");
         let log = self.settings.directory.join("tierce.log");
+        let has_boot_rule = self.read_config().await.is_ok_and(|text| starts_as_standby(&text));
+        let _ = self.helper.reconcile_unit(has_boot_rule).await; // `reconcile` reports a failure
         self.helper.start_server(server, &log).await?;
         let answers = async || Ok(self.query_local().await.is_ok());
         if !wait_until(Duration::from_secs(3), answers).await? {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use tierce_driver_api::{Context as _, Result, ServiceUnit, ensure};
+use tierce_driver_api::{Context as _, Result, ServiceUnit, StandbyStart, ensure};
 
 /// A replica of this address follows nobody, and refuses to feed other replicas. The text is both a
 /// command and a line of the configuration file.
@@ -77,13 +77,12 @@ impl Settings {
     }
 
     pub(crate) fn service_unit(&self) -> Option<ServiceUnit> {
-        let arguments = self.server_arguments("systemd").join("\" \"");
-        let program = Path::new("/usr/bin").join(self.program("server"));
-        let start = format!("ExecStart=\"{}\" \"{arguments}\"", program.display());
+        let program = Path::new("/usr/bin").join(self.program("server")).display().to_string();
+        let command = [vec![program], self.server_arguments("systemd")].concat();
         Some(ServiceUnit {
             name: self.unit.clone()?,
             overrides: Vec::new(),
-            standby_overrides: vec!["ExecStart=".into(), start],
+            standby_start: Some(StandbyStart::Command(command)),
         })
     }
 }

@@ -16,6 +16,7 @@ pub(super) struct SettingsReconciler {
     /// Since when a standby has received no log from its upstream.
     disconnected_at: Option<Instant>,
     has_failed_once: bool,
+    was_paused: bool,
     fault: Option<String>,
 }
 
@@ -46,6 +47,9 @@ impl SettingsReconciler {
         }
         if let Some(Ok(result)) = self.pending.try_join_next() {
             self.record_result(result);
+        }
+        if std::mem::replace(&mut self.was_paused, is_paused) != is_paused {
+            self.last_started_at = None;
         }
         let is_due = self.last_started_at.is_none_or(|at| at.elapsed() >= STORE_RECONCILE_INTERVAL);
         if is_due && self.pending.is_empty() {

@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod http;
+mod mysql_greeting;
 #[cfg(test)]
 mod tests;
 mod url;
@@ -130,8 +131,13 @@ impl Probe {
         deadline: Instant,
     ) -> Result<(), ProbeError> {
         let result = match self.url.protocol() {
+            Protocol::Tcp if self.url.risks_host_block() && mysql_greeting::is_mysql(address) => {
+                return Err(ProbeError::Local(ParseUrlError::HostBlocking.to_string()));
+            }
             Protocol::Tcp => match timeout_at(deadline, TcpStream::connect(address)).await {
-                Ok(connection) => connection.map(drop).map_err(RequestFailure::Io),
+                Ok(connection) => connection
+                    .map(|stream| mysql_greeting::inspect_and_close(address, stream))
+                    .map_err(RequestFailure::Io),
                 Err(_) => Err(RequestFailure::Timeout),
             },
             Protocol::Http | Protocol::Https => {

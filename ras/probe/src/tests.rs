@@ -134,3 +134,22 @@ async fn http_needs_the_body_too() {
     assert!(result.is_err_and(|error| error.is_conclusive()));
     server.join().unwrap();
 }
+
+#[tokio::test]
+async fn a_mysql_greeting_on_another_port_ends_the_probing() {
+    let (listener, port) = listen();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.write_all(b"\x5a\0\0\0\x0a11.8.3-MariaDB\0");
+        }
+    });
+    let url = format!("tcp://127.0.0.1:{port}");
+    let mut result = Ok(());
+    for _ in 0..100 {
+        result = result.and(probe(&url).run().await);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let error = result.unwrap_err();
+    assert!(!error.is_conclusive() && error.to_string().contains("error 1129"), "{error}");
+    probe(&format!("{url}?host-blocking=off")).run().await.unwrap();
+}

@@ -67,6 +67,11 @@ impl ProbeUrl {
         format!("{}://{}:{}", scheme.unwrap_or_default(), host.unwrap_or_default(), self.port)
     }
 
+    /// False once the operator has stated that the server never blocks a probing host.
+    pub(crate) fn risks_host_block(&self) -> bool {
+        self.protocol == Protocol::Tcp && self.uri.query().is_none()
+    }
+
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
@@ -104,10 +109,11 @@ impl FromStr for ProbeUrl {
         let port = if has_port { authority.port_u16() } else { default_port };
         let port = port.filter(|port| *port != 0);
         let port = port.ok_or(Malformed("the port is missing or invalid"))?;
-        if protocol == Protocol::Tcp && port == MYSQL_PORT && uri.query().is_none() {
+        let url = Self { uri, protocol, port };
+        if url.risks_host_block() && port == MYSQL_PORT {
             return Err(ParseUrlError::HostBlocking);
         }
-        Ok(Self { uri, protocol, port })
+        Ok(url)
     }
 }
 

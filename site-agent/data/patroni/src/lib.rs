@@ -139,7 +139,8 @@ impl Patroni {
         self.directory.0.beside("following")
     }
 
-    /// Its modification time tells the observer of a start, which runs in another process.
+    /// Its modification time tells the observer of a start, which runs in another process. It
+    /// contains the number of Patroni's attempts that the next start takes over.
     fn start_marker(&self) -> PathBuf {
         self.directory.0.beside("started")
     }

@@ -3,6 +3,8 @@
 //! A server that fails has a process for milliseconds, and Patroni says "starting" through all its
 //! attempts. But it rewrites `postgresql.conf` before each of them.
 
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
@@ -15,6 +17,8 @@ use crate::rest::REQUEST_TIMEOUT;
 
 /// One rewrite can change the file's time more than once.
 const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
+/// The agent repeats a start that has neither succeeded nor failed within this time.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 const START_ERROR: &str = "Patroni does not start PostgreSQL; see the log of Patroni";
 
 /// Counts Patroni's attempts by the modification times of `postgresql.conf`.
@@ -25,6 +29,16 @@ struct AttemptCounter {
 }
 
 impl AttemptCounter {
+    /// Continues the count of the previous wait, because a busy machine may fit only one attempt
+    /// into each.
+    fn resume(marker: &Path) -> Self {
+        let read_recent = || {
+            let age = marker.metadata().ok()?.modified().ok()?.elapsed().ok()?;
+            fs::read_to_string(marker).ok()?.parse().ok().filter(|_| age < MAX_RETRY_DELAY)
+        };
+        Self { last_modified_at: None, count: read_recent().unwrap_or(0) }
+    }
+
     /// The first sample only sets the baseline.
     fn sample(&mut self, modified_at: SystemTime) {
         let last = *self.last_modified_at.get_or_insert(modified_at);
@@ -38,7 +52,9 @@ impl Patroni {
     pub(crate) async fn await_start(&self, timeout: Duration) -> Result<()> {
         let server = self.server();
         let config_file = self.server_config_file(&server.directory).ok();
-        let (mut has_run, mut attempts) = (false, AttemptCounter::default());
+        let marker = self.start_marker();
+        let (mut has_run, mut attempts) = (false, AttemptCounter::resume(&marker));
+        let earlier_count = attempts.count;
         let is_ready = async || {
             if let Some(file) = &config_file
                 && let Ok(time) = file.metadata().and_then(|file| file.modified())
@@ -52,12 +68,13 @@ impl Patroni {
             }))
         };
         let is_ready = wait_until(timeout, is_ready).await?;
-        if has_run {
-            let marker = self.start_marker();
-            // Only a diagnosis depends on the marker.
-            let _ = blocking(move || Ok(std::fs::write(marker, "")?)).await;
+        let is_running = is_ready || server.is_running().await?;
+        if has_run || attempts.count > earlier_count {
+            let count = if is_running { 0 } else { attempts.count.min(1) };
+            // Without the marker, a failure is only found later.
+            let _ = blocking(move || Ok(fs::write(marker, count.to_string())?)).await;
         }
-        if is_ready || server.is_running().await? {
+        if is_running {
             return Ok(());
         }
         ensure!(attempts.count < 2, START_ERROR);
@@ -73,6 +90,16 @@ impl Patroni {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_recent_count_is_resumed() {
+        let marker = tempfile::NamedTempFile::new().unwrap();
+        assert_eq!(AttemptCounter::resume(marker.path()).count, 0);
+        fs::write(&marker, "1").unwrap();
+        assert_eq!(AttemptCounter::resume(marker.path()).count, 1);
+        marker.as_file().set_modified(SystemTime::now() - MAX_RETRY_DELAY).unwrap();
+        assert_eq!(AttemptCounter::resume(marker.path()).count, 0);
+    }
 
     #[test]
     fn one_rewrite_is_one_attempt() {

@@ -148,7 +148,7 @@ pub const MIN_CATCH_UP_TIMEOUT: Duration = COPY_POLL_INTERVAL.saturating_mul(2);
 /// How long a primary may prepare a move while clients still write (O5).
 pub const MOVE_PREPARATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// The same before a shutdown. PostgreSQL may need 30 s to copy a slot, and gets half of this time.
-pub const SHUTDOWN_PREPARATION_TIMEOUT: Duration = Duration::from_secs(80);
+pub const SHUTDOWN_PREPARATION_TIMEOUT: Duration = Duration::from_mins(1);
 /// A shutdown does not prepare a store that needs longer to answer.
 pub const SHUTDOWN_OBSERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The preparation of a move waits this long for new reports from the target's standbys.

@@ -417,7 +417,10 @@ impl Agent {
                         if !release || self.has_root_filesystem_ticket() {
                             return ShutdownKind::Immediate { is_success: true };
                         }
-                        self.start_graceful_shutdown();
+                        // The end of the preparation would otherwise count as a second signal.
+                        if !signals.is_preparing() {
+                            self.start_graceful_shutdown();
+                        }
                     }
                 },
                 () = sleep_until(retry_at), if !self.pending_member_inputs.is_empty() => {

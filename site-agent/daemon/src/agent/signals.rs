@@ -58,20 +58,28 @@ impl SignalListener {
 
     pub(super) async fn recv(&mut self) -> SignalAction {
         loop {
-            let action = self.recv_undelayed().await;
-            if !matches!(action, SignalAction::Terminate)
-                || !self.start_preparations() && !self.site_stop.announce_leave()
-            {
-                return action;
+            match self.recv_undelayed().await {
+                SignalAction::Terminate if self.start_preparations() => {}
+                SignalAction::Terminate if self.site_stop.announce_leave() => {}
+                // The process would end without a handover.
+                SignalAction::Restart(_) if self.is_preparing() => {}
+                action => return action,
             }
         }
     }
 
+    /// True while a termination signal waits for the preparation of a handover.
+    pub(super) fn is_preparing(&self) -> bool {
+        self.preparations.as_ref().is_some_and(|tasks| !tasks.is_empty())
+    }
+
     /// Returns true if the termination must wait for them. A second signal ends that wait.
     fn start_preparations(&mut self) -> bool {
-        let config = self.config.as_ref().filter(|_| self.preparations.is_none());
+        let is_due = self.preparations.is_none() && self.accepted_restart.borrow().is_none();
+        let config = self.config.as_ref().filter(|_| is_due);
         let tasks = config.map(|config| spawn_shutdown_preparations(&config.get()));
-        !self.preparations.insert(tasks.unwrap_or_default()).is_empty()
+        self.preparations = Some(tasks.unwrap_or_default());
+        self.is_preparing()
     }
 
     async fn recv_undelayed(&mut self) -> SignalAction {

@@ -209,7 +209,7 @@ impl HelperClient {
     ///
     /// # Errors
     ///
-    /// Fails if systemd does, or if the unit is still unsafe.
+    /// Fails if systemd does, if the unit is blocked, or if a needed drop-in cannot be written.
     pub async fn reconcile_unit(&self, has_boot_rule: bool) -> Result<()> {
         self.call(HelperRequest::ReconcileUnit { has_boot_rule }).await
     }

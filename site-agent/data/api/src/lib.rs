@@ -79,7 +79,7 @@ pub trait Driver {
         Ok(())
     }
 
-    /// Replaces `reconcile` for a paused copy. It only undoes what Tierce itself has set, where
+    /// Replaces `reconcile` for a paused copy. It changes only what Tierce itself has set, where
     /// that would harm the copy or hinder the operator.
     async fn reconcile_paused(&self) -> Result<()> {
         Ok(())

@@ -49,7 +49,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, ClosedLogProbe};
 use crate::foreign::DomainCheck;
-use crate::session::{AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_busy, is_not_listening};
+use crate::read_only_admins::RootAccess;
+use crate::session::{
+    AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_access_denied, is_busy, is_not_listening,
+};
 use crate::settings::{Options, STANDBY_OPTIONS, Settings, path_option, split_address};
 pub use crate::setup::set_up;
 use crate::status::{CopyRowCache, FILTER_PROBLEM, LogRecord, ServerStatus};
@@ -289,9 +292,22 @@ impl Mariadb {
         Ok(observation)
     }
 
+    /// Only root can repair the driver's account. An open session still has its old privileges.
+    fn root_access(&self, status: &ServerStatus) -> RootAccess {
+        let process = self.process.borrow();
+        let scan = process.privilege_scan.state();
+        let is_locked_out =
+            scan.warning.is_some() || scan.repeated_error.as_ref().is_some_and(is_access_denied);
+        if status.is_read_only && !is_locked_out {
+            RootAccess::Restricted
+        } else {
+            RootAccess::Full
+        }
+    }
+
     /// For a change of role. `reconcile` repeats this, and reports a failure.
-    async fn adjust_root_for(&self, session: &mut Session, role: CopyRole) {
-        let _ = Box::pin(read_only_admins::reconcile_root(session, role, &self.notices)).await;
+    async fn set_root_access(&self, session: &mut Session, access: RootAccess) {
+        let _ = Box::pin(read_only_admins::reconcile_root(session, access, &self.notices)).await;
     }
 
     async fn leave_source(&self) -> Result<()> {
@@ -450,8 +466,8 @@ impl Driver for Mariadb {
             }
             let revoke = read_only_admins::revoke(session, &self.settings.user, &self.notices);
             let clients = Box::pin(revoke).await;
-            let role = if status.is_read_only { CopyRole::Standby } else { CopyRole::Primary };
-            let root = read_only_admins::reconcile_root(session, role, &self.notices);
+            let root =
+                read_only_admins::reconcile_root(session, self.root_access(&status), &self.notices);
             let revocation = clients.and(Box::pin(root).await);
             self.process.borrow_mut().revocation_error = revocation.err().map(|e| format!("{e:#}"));
             // A failure here must not prevent the repairs below.
@@ -497,12 +513,13 @@ impl Driver for Mariadb {
     async fn reconcile_paused(&self) -> Result<()> {
         self.with_session(async |session| {
             let status = session.status().await?;
-            if system_tables::need_upgrade(&self.settings.directory, status.version).await? {
-                read_only_admins::reconcile_root(session, CopyRole::Primary, &self.notices).await?;
+            if system_tables::needs_upgrade(&self.settings.directory, status.version).await? {
+                read_only_admins::reconcile_root(session, RootAccess::Full, &self.notices).await?;
             }
             Ok(())
         })
         .await
+        .and(self.reconcile_unit().await)
     }
 
     /// A long recovery goes on after this returns, and the copy's role is then `starting`.
@@ -520,7 +537,7 @@ impl Driver for Mariadb {
         self.helper.start_server(settings.server_command(), &settings.log).await?;
         let answers = async || {
             let Ok(mut session) = self.take_session().await else { return Ok(false) };
-            self.adjust_root_for(&mut session, CopyRole::Standby).await;
+            self.set_root_access(&mut session, RootAccess::Restricted).await;
             Ok(true)
         };
         let limit = Duration::from_secs(3);

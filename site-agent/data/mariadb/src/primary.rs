@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use tierce_driver_api::tools::{blocking, write_file};
 use tierce_driver_api::{Context as _, Result, Urgency, ensure};
-use tierce_ticket::data::CopyRole;
 use tokio::time::timeout;
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, is_log_closed};
 use crate::foreign::REPLICATION_USER;
+use crate::read_only_admins::RootAccess;
 use crate::session::{AWAITS_STANDBY, DRIVER_USER, Session, WRITES_COMMIT, quote};
 use crate::setup::CREATE_COPY_TABLE;
 use crate::status::{FILTER_PROBLEM, Gtid, LogRecord, ServerStatus};
@@ -178,7 +178,10 @@ impl Mariadb {
         }
         let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
         if !answer.flag("demoted")? {
-            self.adjust_root_for(session, CopyRole::Standby).await;
+            // This needs the disk, so in an emergency it must not delay the end of the writes.
+            if urgency == Urgency::Planned {
+                self.set_root_access(session, RootAccess::Restricted).await;
+            }
             let mut limit = Duration::from_millis(200);
             while !session.try_for(limit, READ_LOCK).await? {
                 // Unlike the read lock, this one does not wait for a long UPDATE.
@@ -198,6 +201,13 @@ impl Mariadb {
             session.run(&["set global tx_read_only = 1"]).await?;
             self.end_client_sessions(session).await?;
             session.run(&["set global read_only = 1", "unlock tables"]).await?;
+            if urgency != Urgency::Planned {
+                let restrict = self.with_session(async |other| {
+                    self.set_root_access(other, RootAccess::Restricted).await;
+                    Ok(())
+                });
+                let _ = timeout(Duration::from_millis(200), Box::pin(restrict)).await;
+            }
         }
         session.stop_appliers(&foreign).await?;
         session.run(&[RELEASE_LOCK]).await.map(drop)
@@ -210,7 +220,7 @@ impl Mariadb {
         session.run(&["set global tx_read_only = 0"]).await?;
         self.end_client_sessions(session).await?;
         session.run(&["set global read_only = 0", RELEASE_LOCK]).await?;
-        self.adjust_root_for(session, CopyRole::Primary).await;
+        self.set_root_access(session, RootAccess::Full).await;
         Ok(())
     }
 

@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use tierce_driver_api::{Context as _, NoticeQueue, Result};
-use tierce_ticket::data::CopyRole;
 
 use crate::session::{Session, quote};
 
@@ -78,18 +77,26 @@ pub(crate) async fn revoke(
     outcome
 }
 
-/// Takes the privilege from a standby's `root@localhost` while a procedure would lend it, and gives
-/// it back afterwards. A primary's root needs it for `GRANT ALL`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RootAccess {
+    /// A primary's `root@localhost` needs the privilege for `GRANT ALL`.
+    Full,
+    /// It lacks the privilege while a procedure would lend it.
+    Restricted,
+}
+
+/// Gives back only a privilege that it has taken.
 pub(crate) async fn reconcile_root(
     session: &mut Session,
-    role: CopyRole,
+    access: RootAccess,
     notices: &NoticeQueue,
 ) -> Result<()> {
-    let is_standby = role == CopyRole::Standby;
+    let is_restricted = access == RootAccess::Restricted;
     let query = format!(
         "select ({HAS_PRIVILEGE}) <> 0 has_privilege,
             json_exists(priv, {REVOCATION_MARKER}) is_marked,
-            {is_standby} and current_user() <> 'root@localhost' and exists (select 1 from mysql.proc
+            {is_restricted} and current_user() <> 'root@localhost'
+            and exists (select 1 from mysql.proc
                 where definer = 'root@localhost' and {LENDS_PRIVILEGES}) must_revoke
         from mysql.global_priv where {ROOT_ROW}"
     );

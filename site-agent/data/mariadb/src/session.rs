@@ -62,13 +62,16 @@ pub(crate) const DUMP_PROBLEMS: &str = "select
     limit 1";
 
 const ER_CON_COUNT_ERROR: u16 = 1040;
+const ER_ACCESS_DENIED_ERROR: u16 = 1045;
 const ER_NO_SUCH_THREAD: u16 = 1094;
 const ER_CANT_CREATE_THREAD: u16 = 1135;
 const ER_NO_SUCH_TABLE: u16 = 1146;
 const ER_TOO_MANY_USER_CONNECTIONS: u16 = 1203;
 const ER_LOCK_WAIT_TIMEOUT: u16 = 1205;
 const ER_ERROR_WHEN_EXECUTING_COMMAND: u16 = 1220;
+const ER_ACCESS_DENIED_NO_PASSWORD_ERROR: u16 = 1698;
 const ER_STATEMENT_TIMEOUT: u16 = 1969;
+const ER_ACCOUNT_HAS_BEEN_LOCKED: u16 = 4151;
 
 /// Returns a string literal of SQL.
 pub(crate) fn quote(text: &str) -> String {
@@ -94,6 +97,13 @@ pub(crate) fn io_error_kind(error: &Error) -> Option<ErrorKind> {
 
 pub(crate) fn is_not_listening(error: &Error) -> bool {
     matches!(io_error_kind(error), Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused))
+}
+
+pub(crate) fn is_access_denied(error: &Error) -> bool {
+    has_code(
+        error,
+        &[ER_ACCESS_DENIED_ERROR, ER_ACCESS_DENIED_NO_PASSWORD_ERROR, ER_ACCOUNT_HAS_BEEN_LOCKED],
+    )
 }
 
 pub(crate) fn is_busy(error: &Error) -> bool {

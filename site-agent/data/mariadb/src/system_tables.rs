@@ -42,7 +42,7 @@ pub(crate) fn record_source_version(directory: &Path, version: &str) -> Result<(
     Ok(())
 }
 
-pub(crate) async fn need_upgrade(directory: &Path, server_version: String) -> Result<bool> {
+pub(crate) async fn needs_upgrade(directory: &Path, server_version: String) -> Result<bool> {
     let directory = directory.to_owned();
     blocking(move || Ok(is_outdated(&directory, &server_version))).await
 }
@@ -52,7 +52,7 @@ pub(crate) async fn annotate(
     version: String,
     observation: &mut StoreObservation,
 ) -> Result<()> {
-    if need_upgrade(directory, version).await? {
+    if needs_upgrade(directory, version).await? {
         let (kind, text) = if observation.role == CopyRole::Primary {
             (WarningKind::Other, PRIMARY_WARNING)
         } else {

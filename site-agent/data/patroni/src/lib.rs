@@ -429,8 +429,11 @@ impl Driver for Patroni {
             let _ = self.reconcile_upstream_role(false).await; // status shows a missing stream
             let url = self.find_unhealthy_etcd().await;
             self.readiness.borrow_mut().unhealthy_etcd_url = url;
-            if self.readiness.borrow().promotion_obstacle.is_some() {
-                self.check_promotion().await;
+            if self.readiness.borrow().write_refusal.is_some() {
+                let _ = self.try_config_write().await;
+            }
+            if self.readiness.borrow().lacks_login {
+                let _ = self.check_login().await;
             }
         }
         let _ = self.restore_base_config().await; // `server_problems` reports what remains
@@ -458,9 +461,7 @@ impl Driver for Patroni {
 
     /// A Patroni that does not answer keeps the last result, and `observe` reports its silence.
     async fn check_promotion(&self) {
-        if let Ok(obstacle) = self.find_promotion_obstacle().await {
-            self.readiness.borrow_mut().promotion_obstacle = obstacle;
-        }
+        let _ = tokio::join!(self.try_config_write(), self.check_login());
     }
 
     async fn start(&self) -> Result<()> {

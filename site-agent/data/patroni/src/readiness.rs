@@ -42,8 +42,9 @@ const WATCHDOG_PROBLEM: &str =
 pub(crate) struct ReadinessTracker {
     /// Comes from `reconcile`, because silent hosts would delay each observation.
     pub(crate) unhealthy_etcd_url: Option<String>,
-    /// What the last `check_promotion` has found.
-    pub(crate) promotion_obstacle: Option<String>,
+    /// Why the last trial write to Patroni's configuration has failed.
+    pub(crate) write_refusal: Option<String>,
+    pub(crate) lacks_login: bool,
     is_starting: bool,
     started_at: Option<SystemTime>,
     ended_starts: u8,
@@ -70,7 +71,8 @@ impl ReadinessTracker {
         let url = self.unhealthy_etcd_url.as_ref();
         let etcd =
             url.map(|url| format!("etcd at {url} accepts no writes; see: etcdctl alarm list"));
-        if let Some(blocker) = etcd.or(blocker).or_else(|| self.promotion_obstacle.clone())
+        let login = self.lacks_login.then(|| HUNG_CYCLE_PROBLEM.to_owned());
+        if let Some(blocker) = etcd.or(blocker).or_else(|| self.write_refusal.clone()).or(login)
             && observation.role == CopyRole::Standby
         {
             observation.warnings.insert(WarningKind::Promotion, blocker);
@@ -129,19 +131,18 @@ impl Patroni {
     }
 
     /// Just after the server's start, only Patroni knows whether it can log in.
-    pub(crate) async fn find_promotion_obstacle(&self) -> Result<Option<String>> {
-        let client = self.rest_client(POLL_TIMEOUT)?;
+    pub(crate) async fn check_login(&self) -> Result<()> {
         // `/patroni` would repeat a failed login for longer than the check may take.
-        let health = client.exchange(Method::GET, "/health", None);
-        let (refusal, health) = tokio::join!(self.try_config_write(), health);
-        let status = health.ok().and_then(|(_, body)| serde_json::from_slice::<Value>(&body).ok());
-        let lacks_login = status.is_some_and(|status| status["state"] == "unknown");
-        Ok(refusal?.or(lacks_login.then(|| HUNG_CYCLE_PROBLEM.to_owned())))
+        let (_, body) =
+            self.rest_client(POLL_TIMEOUT)?.exchange(Method::GET, "/health", None).await?;
+        let status: Value = serde_json::from_slice(&body)?;
+        self.readiness.borrow_mut().lacks_login = status["state"] == "unknown";
+        Ok(())
     }
 
     /// A promotion changes the dynamic configuration, and Patroni answers reads from its cache even
     /// if it may not write. Only a failure is repeated: a write aborts an open `edit-config`.
-    async fn try_config_write(&self) -> Result<Option<String>> {
+    pub(crate) async fn try_config_write(&self) -> Result<()> {
         let client = self.rest_client(POLL_TIMEOUT)?;
         let patch = json!({ TRIAL_WRITE_KEY: UNIX_EPOCH.elapsed()?.as_micros().to_string() });
         let mut status = StatusCode::OK;
@@ -151,11 +152,12 @@ impl Patroni {
             Ok(status.is_success())
         };
         let is_accepted = wait_until(TRIAL_WRITE_RETRY_PERIOD, is_accepted).await?;
-        Ok((!is_accepted).then(|| {
+        self.readiness.borrow_mut().write_refusal = (!is_accepted).then(|| {
             format!(
                 "Patroni cannot change its configuration ({status}); see: journalctl -u patroni"
             )
-        }))
+        });
+        Ok(())
     }
 
     /// Patroni shows nothing of an etcd that only refuses writes. Silence proves nothing: Patroni

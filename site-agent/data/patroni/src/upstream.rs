@@ -67,7 +67,7 @@ impl Patroni {
     }
 
     /// Lets a standby connect to a demoted primary, for as long as that is needed and safe. Returns
-    /// true if it may. A paused copy may not, because a restore needs the pause.
+    /// true if it may. A paused copy may not, because no check would end the permission.
     pub(crate) async fn reconcile_upstream_role(&self, is_paused: bool) -> Result<bool> {
         let status = ServerStatus::query(&self.session().await?).await?;
         let Some((upstream, current)) = self.parse_remote_upstream(&status.restore_command) else {

@@ -1,6 +1,7 @@
 //! The drop-ins of the server's unit. The documentation of the data drivers lists them.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -41,7 +42,12 @@ pub(super) fn format_standby_start(start: &StandbyStart) -> String {
 
 /// `content` lasts until a reboot.
 pub(super) fn install_runtime_settings(unit: &ServiceUnit, content: &str) -> Result<()> {
-    install(&drop_in_path(RUNTIME_UNIT_DIR, unit, RUNTIME_FILE)?, content)
+    let path = drop_in_path(RUNTIME_UNIT_DIR, unit, RUNTIME_FILE)?;
+    if write_if_missing(&path, content)? {
+        // The file's presence must prove that systemd has loaded it.
+        systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(path)))?;
+    }
+    Ok(())
 }
 
 pub(super) fn is_blocked(unit: &ServiceUnit) -> Result<bool> {
@@ -53,50 +59,72 @@ pub(super) fn reconcile_boot(unit: &ServiceUnit, has_boot_rule: bool) -> Result<
     let Some(start) = &unit.standby_start else { return Ok(()) };
     let lines = format_standby_start(start);
     let content = format!("# Tierce starts this server as a standby.\n[Service]\n{lines}");
-    let installed = install(&drop_in_path(PERSISTENT_UNIT_DIR, unit, BOOT_FILE)?, &content);
+    let written = write_if_missing(&drop_in_path(PERSISTENT_UNIT_DIR, unit, BOOT_FILE)?, &content);
+    let reloaded = reload_if(matches!(written, Ok(true)));
     let is_safe = has_boot_rule || applies_standby_start(&show_start(unit)?, start);
-    for root in [RUNTIME_UNIT_DIR, PERSISTENT_UNIT_DIR] {
+    let changes = [PERSISTENT_UNIT_DIR, RUNTIME_UNIT_DIR].map(|root| {
         let path = drop_in_path(root, unit, BLOCK_FILE)?;
-        if !is_safe {
-            install(&path, BLOCK_CONTENT)?;
-        } else if path.exists() {
-            fs::remove_file(path)?;
-            systemctl(&["daemon-reload"])?;
+        if is_safe {
+            Ok(path.exists() && fs::remove_file(path).map(|()| true)?)
+        } else {
+            write_if_missing(&path, BLOCK_CONTENT)
         }
-    }
+    });
+    reloaded.and(reload_if(changes.iter().any(|change| matches!(change, Ok(true)))))?;
+    changes.into_iter().try_for_each(|change| change.map(drop))?;
+    ensure!(
+        is_safe,
+        "{} is blocked by {BLOCK_FILE}, because it would start a writable server",
+        unit.name
+    );
     // A read-only `/etc` is no fault while the server's own files have the rule.
-    if has_boot_rule { Ok(()) } else { installed }
+    if has_boot_rule { Ok(()) } else { written.map(drop) }
+}
+
+fn reload_if(has_changed: bool) -> Result<()> {
+    if has_changed { systemctl(&["daemon-reload"]).map(drop) } else { Ok(()) }
 }
 
 fn show_start(unit: &ServiceUnit) -> Result<String> {
-    systemctl(&["show", "-p", "ExecStart,Environment,EnvironmentFiles", "--", &unit.name])
+    let properties = "ExecStart,Environment,EnvironmentFiles,NeedDaemonReload";
+    systemctl(&["show", "-p", properties, "--", &unit.name])
 }
 
 /// `properties` is the output of `show_start`.
 fn applies_standby_start(properties: &str, start: &StandbyStart) -> bool {
     let values = |key| properties.lines().filter_map(move |line| line.strip_prefix(key));
     let has_text = |key, text: String| values(key).any(|value| value.contains(&text));
-    match start {
-        StandbyStart::Command(words) => has_text("ExecStart=", words.join(" ")),
-        StandbyStart::Variable { name, options } => {
-            let files = values("EnvironmentFiles=").filter_map(|value| value.rsplit_once(" ("));
-            let mut contents = files.filter_map(|(path, _)| fs::read_to_string(path).ok());
-            has_text("ExecStart=", format!("${name}"))
-                && has_text("Environment=", format!("{name}={options}"))
-                && !contents.any(|text| text.contains(&format!("{name}=")))
+    // An edit that systemd has not loaded yet applies at the next boot.
+    properties.contains("NeedDaemonReload=no")
+        && match start {
+            StandbyStart::Command(words) => has_text("ExecStart=", words.join(" ")),
+            StandbyStart::Variable { name, options } => {
+                let mut files =
+                    values("EnvironmentFiles=").filter_map(|value| value.rsplit_once(" ("));
+                has_text("ExecStart=", format!("${name}"))
+                    && has_text("Environment=", format!("{name}={options}"))
+                    && !files.any(|(pattern, _)| may_define(pattern, name))
+            }
         }
+}
+
+/// `pattern` is a value of `EnvironmentFile=`.
+fn may_define(pattern: &str, variable: &str) -> bool {
+    match fs::read_to_string(pattern) {
+        Ok(text) => text.contains(&format!("{variable}=")),
+        Err(error) => error.kind() != ErrorKind::NotFound || pattern.contains(['*', '?', '[']),
     }
 }
 
-/// Leaves a drop-in alone if it begins with `content`.
-fn install(path: &Path, content: &str) -> Result<()> {
-    if !fs::read_to_string(path).is_ok_and(|present| present.starts_with(content)) {
+/// Returns false, and leaves the file alone, if it begins with `content`.
+fn write_if_missing(path: &Path, content: &str) -> Result<bool> {
+    let is_missing = !fs::read_to_string(path).is_ok_and(|present| present.starts_with(content));
+    if is_missing {
         fs::create_dir_all(path.with_file_name(""))
             .and_then(|()| AtomicWrite::durable().keep_permissions().write(path, content))
             .with_context(|| format!("cannot write {}", path.display()))?;
-        systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(path)))?;
     }
-    Ok(())
+    Ok(is_missing)
 }
 
 #[cfg(test)]
@@ -109,13 +137,16 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let properties = format!(
             "ExecStart={{ argv[]=/bin/db $OPTS ; }}\nEnvironment=A=1 OPTS=--read-only\n\
-             EnvironmentFiles={} (ignore_errors=yes)",
+             EnvironmentFiles={} (ignore_errors=yes)\nNeedDaemonReload=no",
             file.path().display()
         );
         assert!(applies_standby_start(&properties, &start));
-        for overridden in ["$OPTS", "--read-only"].map(|text| properties.replace(text, "")) {
+        for overridden in
+            ["$OPTS", "--read-only", "Reload=no"].map(|text| properties.replace(text, ""))
+        {
             assert!(!applies_standby_start(&overridden, &start), "{overridden}");
         }
+        assert!(may_define("/etc/default/db-*", "OPTS") && !may_define("/nonexistent", "OPTS"));
         fs::write(&file, "OPTS=--verbose").unwrap();
         assert!(!applies_standby_start(&properties, &start));
     }

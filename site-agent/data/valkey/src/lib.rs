@@ -200,6 +200,11 @@ impl Valkey {
         Ok(aof_warning.or(files.disabled_line_warning()))
     }
 
+    async fn reconcile_unit(&self) -> Result<()> {
+        let has_boot_rule = self.read_config().await.is_ok_and(|text| starts_as_standby(&text));
+        self.helper.reconcile_unit(has_boot_rule).await
+    }
+
     async fn repair_boot_rule(&self) -> Result<()> {
         let config = self.read_config().await?;
         if !starts_as_standby(&config) {
@@ -379,7 +384,11 @@ impl Driver for Valkey {
         self.refresh_primary_max_memory(&status).await;
         let _ = self.save_primary_max_memory().await; // `observe` reports faults of the storage
         let repair = self.repair_boot_rule().await;
-        self.helper.reconcile_unit(repair.is_ok()).await.and(repair)
+        self.reconcile_unit().await.and(repair)
+    }
+
+    async fn reconcile_paused(&self) -> Result<()> {
+        self.reconcile_unit().await
     }
 
     async fn start(&self) -> Result<()> {
@@ -404,8 +413,7 @@ impl Driver for Valkey {
         // Without cgroups, the guard spares a demoted server only if it has this variable.
         server.args(self.settings.server_arguments("no")).env("TIERCE_IN_MEMORY", "1");
         let log = self.settings.directory.join("tierce.log");
-        let has_boot_rule = self.read_config().await.is_ok_and(|text| starts_as_standby(&text));
-        let _ = self.helper.reconcile_unit(has_boot_rule).await; // `reconcile` reports a failure
+        let _ = self.reconcile_unit().await; // `reconcile` reports a failure
         self.helper.start_server(server, &log).await?;
         let answers = async || Ok(self.query_local().await.is_ok());
         if !wait_until(Duration::from_secs(3), answers).await? {

@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use tierce_driver_api::{Driver, HelperClient, Profile};
 use tierce_driver_protocol::{Action, Failure, Reply, Request, Response, StoreSpec, Urgency};
 use tierce_sys::clock::boottime;
-use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation};
+use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::{Mutex, broadcast, oneshot};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -139,6 +139,9 @@ impl Worker {
                 let mut observation = Box::new(self.observe(time_limit).await?);
                 if request.is_poll {
                     observation.notices = self.driver.take_notices();
+                    if let Some(text) = self.helper.unit_warning() {
+                        observation.warnings.entry(WarningKind::Other).or_insert(text);
+                    }
                 }
                 return Ok(Response::Observation(observation));
             }

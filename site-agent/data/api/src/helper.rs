@@ -95,16 +95,19 @@ impl FileChange {
 
 /// The connection to the root helper. Clones share it.
 #[derive(Clone, Debug)]
-pub struct HelperClient(Arc<Mutex<BufReader<UnixStream>>>);
+pub struct HelperClient {
+    stream: Arc<Mutex<BufReader<UnixStream>>>,
+    unit_warning: Arc<Mutex<Option<String>>>,
+}
 
 impl HelperClient {
     pub fn new(helper: UnixStream) -> Self {
-        Self(Arc::new(Mutex::new(BufReader::new(helper))))
+        Self { stream: Arc::new(Mutex::new(BufReader::new(helper))), unit_warning: Arc::default() }
     }
 
     /// A thread makes the exchange, so that a cancelled call still consumes its reply.
     async fn call<T: DeserializeOwned>(&self, request: HelperRequest) -> Result<T> {
-        let helper = Arc::clone(&self.0);
+        let helper = Arc::clone(&self.stream);
         let reply = blocking(move || {
             let mut helper = helper.lock().unwrap_or_else(PoisonError::into_inner);
             helper.get_mut().write_all((serde_json::to_string(&request)? + "\n").as_bytes())?;
@@ -206,12 +209,15 @@ impl HelperClient {
 
     /// Keeps the profile's unit from starting a writable server, also before the agent runs (D3).
     /// `has_boot_rule` is true if the server's own files start it as a standby.
-    ///
-    /// # Errors
-    ///
-    /// Fails if systemd does, if the unit is blocked, or if a needed drop-in cannot be written.
-    pub async fn reconcile_unit(&self, has_boot_rule: bool) -> Result<()> {
-        self.call(HelperRequest::ReconcileUnit { has_boot_rule }).await
+    pub async fn reconcile_unit(&self, has_boot_rule: bool) {
+        let result = self.call::<()>(HelperRequest::ReconcileUnit { has_boot_rule }).await;
+        *self.unit_warning.lock().unwrap_or_else(PoisonError::into_inner) =
+            result.err().map(|error| error.to_string());
+    }
+
+    /// Says that the last `reconcile_unit` has blocked the unit, or why it has failed.
+    pub fn unit_warning(&self) -> Option<String> {
+        self.unit_warning.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Starts the profile's unit (O6). Without one, it starts `command` in the server's cgroup, and

@@ -229,10 +229,10 @@ impl Mariadb {
         Ok(())
     }
 
-    async fn reconcile_unit(&self) -> Result<()> {
+    async fn reconcile_unit(&self) {
         let has_boot_rule = self.refresh_options().await.is_ok()
             && self.cached_options.borrow().options.starts_as_standby();
-        self.helper.reconcile_unit(has_boot_rule).await
+        self.helper.reconcile_unit(has_boot_rule).await;
     }
 
     async fn find_problem(&self, session: &mut Session) -> Result<Option<String>> {
@@ -292,22 +292,23 @@ impl Mariadb {
         Ok(observation)
     }
 
+    async fn reconcile_root(&self, session: &mut Session) -> Result<()> {
+        let is_standby = session.run(&["select @@read_only + 0 is_on"]).await?.flag("is_on")?;
+        let is_restricted = is_standby && !self.has_damaged_account();
+        let access = if is_restricted { RootAccess::Restricted } else { RootAccess::Full };
+        read_only_admins::set_root_access(session, access).await
+    }
+
     /// Only root can repair the driver's account. An open session still has its old privileges.
-    fn root_access(&self, status: &ServerStatus) -> RootAccess {
+    fn has_damaged_account(&self) -> bool {
         let process = self.process.borrow();
         let scan = process.privilege_scan.state();
-        let is_locked_out =
-            scan.warning.is_some() || scan.repeated_error.as_ref().is_some_and(is_access_denied);
-        if status.is_read_only && !is_locked_out {
-            RootAccess::Restricted
-        } else {
-            RootAccess::Full
-        }
+        scan.warning.is_some() || scan.repeated_error.as_ref().is_some_and(is_access_denied)
     }
 
     /// For a change of role. `reconcile` repeats this, and reports a failure.
     async fn set_root_access(&self, session: &mut Session, access: RootAccess) {
-        let _ = Box::pin(read_only_admins::reconcile_root(session, access, &self.notices)).await;
+        let _ = Box::pin(read_only_admins::set_root_access(session, access)).await;
     }
 
     async fn leave_source(&self) -> Result<()> {
@@ -443,9 +444,13 @@ impl Driver for Mariadb {
             if @@innodb_flush_log_at_trx_commit in (0, 2)
                 then set global innodb_flush_log_at_trx_commit = 1; end if;
             end";
+        self.reconcile_unit().await;
+        let _ = system_tables::own_version_file(&self.settings.directory).await; // a convenience
         self.with_session(async |session| {
             // Opens the second session while there is room. A full server is reported as busy.
             let _ = self.with_session(async |_| Ok(())).await;
+            // This comes first, because the rest fails if the driver has lost privileges.
+            let root = Box::pin(self.reconcile_root(session)).await;
             session.run(&[RESTORE_DURABILITY]).await?;
             let is_blocked = primary::has_backup_wait(session).await.unwrap_or(false);
             let count = self.process.borrow().backup_wait_count.saturating_add(1);
@@ -465,10 +470,7 @@ impl Driver for Mariadb {
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
             let revoke = read_only_admins::revoke(session, &self.settings.user, &self.notices);
-            let clients = Box::pin(revoke).await;
-            let root =
-                read_only_admins::reconcile_root(session, self.root_access(&status), &self.notices);
-            let revocation = clients.and(Box::pin(root).await);
+            let revocation = Box::pin(revoke).await.and(root);
             self.process.borrow_mut().revocation_error = revocation.err().map(|e| format!("{e:#}"));
             // A failure here must not prevent the repairs below.
             let outcome = primary::end_blocking_seeds(session)
@@ -506,20 +508,11 @@ impl Driver for Mariadb {
             outcome
         })
         .await
-        .and(self.reconcile_unit().await)
     }
 
-    /// `mariadb-upgrade` runs as root at a paused standby.
     async fn reconcile_paused(&self) -> Result<()> {
-        self.with_session(async |session| {
-            let status = session.status().await?;
-            if system_tables::needs_upgrade(&self.settings.directory, status.version).await? {
-                read_only_admins::reconcile_root(session, RootAccess::Full, &self.notices).await?;
-            }
-            Ok(())
-        })
-        .await
-        .and(self.reconcile_unit().await)
+        self.reconcile_unit().await;
+        Ok(())
     }
 
     /// A long recovery goes on after this returns, and the copy's role is then `starting`.
@@ -533,7 +526,7 @@ impl Driver for Mariadb {
             self.helper.change_file(FileChange::CreateDir(folder.into(), 0o755)).await?;
         }
         let log_start = self.log_length();
-        let _ = self.reconcile_unit().await; // `reconcile` reports a failure
+        self.reconcile_unit().await;
         self.helper.start_server(settings.server_command(), &settings.log).await?;
         let answers = async || {
             let Ok(mut session) = self.take_session().await else { return Ok(false) };

@@ -81,44 +81,38 @@ pub(crate) async fn revoke(
 pub(crate) enum RootAccess {
     /// A primary's `root@localhost` needs the privilege for `GRANT ALL`.
     Full,
-    /// It lacks the privilege while a procedure would lend it.
+    /// A standby's lacks it, because root defines most procedures.
     Restricted,
 }
 
 /// Gives back only a privilege that it has taken.
-pub(crate) async fn reconcile_root(
-    session: &mut Session,
-    access: RootAccess,
-    notices: &NoticeQueue,
-) -> Result<()> {
-    let is_restricted = access == RootAccess::Restricted;
+pub(crate) async fn set_root_access(session: &mut Session, access: RootAccess) -> Result<()> {
     let query = format!(
-        "select ({HAS_PRIVILEGE}) <> 0 has_privilege,
-            json_exists(priv, {REVOCATION_MARKER}) is_marked,
-            {is_restricted} and current_user() <> 'root@localhost'
-            and exists (select 1 from mysql.proc
-                where definer = 'root@localhost' and {LENDS_PRIVILEGES}) must_revoke
-        from mysql.global_priv where {ROOT_ROW}"
+        "select ({HAS_PRIVILEGE}) <> 0 has_privilege, json_exists(priv, {REVOCATION_MARKER}) is_marked
+        from mysql.global_priv where {ROOT_ROW} and current_user() <> 'root@localhost'"
     );
     let root = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
     let is_set = |column| root.text(column) == "1";
     let set_row = |value| format!("update mysql.global_priv set priv = {value} where {ROOT_ROW}");
-    if is_set("must_revoke") && is_set("has_privilege") {
+    if access == RootAccess::Restricted && is_set("has_privilege") {
         let revocation = async {
             run_unlogged(session, &set_row(format!("json_set(priv, {REVOCATION_MARKER}, 1)")))
                 .await?;
             run_unlogged(session, "revoke read_only admin on *.* from root@localhost").await
         };
         revocation.await.context("cannot revoke READ_ONLY ADMIN from root")?;
-        notices
-            .push("revoked READ_ONLY ADMIN from root, because procedures run as root".to_owned());
-    } else if !is_set("must_revoke") && is_set("is_marked") {
+        // A running procedure keeps the privilege, and shows its definer as its user.
+        let may_write = format!(
+            "@@read_only and user = 'root' and exists (select 1 from mysql.proc
+                where definer = 'root@localhost' and {LENDS_PRIVILEGES})"
+        );
+        session.kill_sessions(&may_write).await?;
+    } else if access == RootAccess::Full && is_set("is_marked") {
         let grant = async {
             run_unlogged(session, "grant read_only admin on *.* to root@localhost").await?;
             run_unlogged(session, &set_row(format!("json_remove(priv, {REVOCATION_MARKER})"))).await
         };
         grant.await.context("cannot give READ_ONLY ADMIN back to root")?;
-        notices.push("given READ_ONLY ADMIN back to root".to_owned());
     }
     Ok(())
 }

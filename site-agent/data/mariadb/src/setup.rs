@@ -110,7 +110,7 @@ pub async fn set_up(request: &SetupRequest) -> Result<SetupPlan> {
     if request.is_source {
         plan.changes
             .push("create the account `tierce` for both sites, and the table tierce.copy".into());
-        plan.changes.push("keep READ_ONLY ADMIN revoked from all but the local root".into());
+        plan.changes.push("keep READ_ONLY ADMIN revoked from all but a primary's root".into());
     } else if !is_empty {
         plan.changes.push(format!("move the unused files to {directory}.unused-TIME"));
     }

@@ -3,13 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{AccessFlags, access};
 use tierce_driver_api::Result;
 use tierce_driver_api::tools::blocking;
+use tierce_sys::fs::AtomicWrite;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
 
 const PRIMARY_WARNING: &str = "its system tables are outdated: run `mariadb-upgrade --force`";
 const STANDBY_WARNING: &str = "its system tables are outdated: pause the copy, run \
-    `mariadb -e 'set global tx_read_only=0' && mariadb-upgrade --force`, and resume it";
+    `mariadb -e 'set global tx_read_only=0' && runuser -u mysql -- mariadb-upgrade -u mysql \
+    --force`, and resume it";
 
 /// MariaDB's own record of the tables' version. Its name changed in version 11.
 fn version_file(directory: &Path) -> Option<PathBuf> {
@@ -42,9 +45,18 @@ pub(crate) fn record_source_version(directory: &Path, version: &str) -> Result<(
     Ok(())
 }
 
-pub(crate) async fn needs_upgrade(directory: &Path, server_version: String) -> Result<bool> {
+/// Root may have created the file, but a standby's upgrade runs as the store's user.
+pub(crate) async fn own_version_file(directory: &Path) -> Result<()> {
     let directory = directory.to_owned();
-    blocking(move || Ok(is_outdated(&directory, &server_version))).await
+    blocking(move || {
+        if let Some(file) = version_file(&directory)
+            && access(&file, AccessFlags::W_OK).is_err()
+        {
+            AtomicWrite::durable().write(&file, fs::read(&file)?)?;
+        }
+        Ok(())
+    })
+    .await
 }
 
 pub(crate) async fn annotate(
@@ -52,7 +64,8 @@ pub(crate) async fn annotate(
     version: String,
     observation: &mut StoreObservation,
 ) -> Result<()> {
-    if needs_upgrade(directory, version).await? {
+    let directory = directory.to_owned();
+    if blocking(move || Ok(is_outdated(&directory, &version))).await? {
         let (kind, text) = if observation.role == CopyRole::Primary {
             (WarningKind::Other, PRIMARY_WARNING)
         } else {

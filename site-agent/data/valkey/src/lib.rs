@@ -200,9 +200,9 @@ impl Valkey {
         Ok(aof_warning.or(files.disabled_line_warning()))
     }
 
-    async fn reconcile_unit(&self) -> Result<()> {
+    async fn reconcile_unit(&self) {
         let has_boot_rule = self.read_config().await.is_ok_and(|text| starts_as_standby(&text));
-        self.helper.reconcile_unit(has_boot_rule).await
+        self.helper.reconcile_unit(has_boot_rule).await;
     }
 
     async fn repair_boot_rule(&self) -> Result<()> {
@@ -384,11 +384,13 @@ impl Driver for Valkey {
         self.refresh_primary_max_memory(&status).await;
         let _ = self.save_primary_max_memory().await; // `observe` reports faults of the storage
         let repair = self.repair_boot_rule().await;
-        self.reconcile_unit().await.and(repair)
+        self.reconcile_unit().await;
+        repair
     }
 
     async fn reconcile_paused(&self) -> Result<()> {
-        self.reconcile_unit().await
+        self.reconcile_unit().await;
+        Ok(())
     }
 
     async fn start(&self) -> Result<()> {
@@ -413,7 +415,7 @@ impl Driver for Valkey {
         // Without cgroups, the guard spares a demoted server only if it has this variable.
         server.args(self.settings.server_arguments("no")).env("TIERCE_IN_MEMORY", "1");
         let log = self.settings.directory.join("tierce.log");
-        let _ = self.reconcile_unit().await; // `reconcile` reports a failure
+        self.reconcile_unit().await;
         self.helper.start_server(server, &log).await?;
         let answers = async || Ok(self.query_local().await.is_ok());
         if !wait_until(Duration::from_secs(3), answers).await? {

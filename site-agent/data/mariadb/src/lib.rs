@@ -266,7 +266,7 @@ impl Mariadb {
         let mut observation = status.to_observation(&self.spec.other_copies().collect::<Vec<_>>());
         engine_scan::annotate(&self.process.borrow().engine_scan.state(), &mut observation);
         let blocker = status.ensure_no_errant_connection().err();
-        system_tables::annotate(&self.settings.directory, status.version, &mut observation).await?;
+        system_tables::annotate(&self.settings, status.version, &mut observation).await?;
         // It is only a warning, because the open sessions may still be able to take over.
         let missing = self.process.borrow().privilege_scan.state().warning.clone();
         observation.warnings.extend(missing.map(|text| (WarningKind::Promotion, text)));
@@ -292,14 +292,18 @@ impl Mariadb {
         Ok(observation)
     }
 
-    async fn reconcile_root(&self, session: &mut Session) -> Result<()> {
+    async fn reconcile_root(&self, session: &mut Session, is_paused: bool) -> Result<()> {
         let is_standby = session.run(&["select @@read_only + 0 is_on"]).await?.flag("is_on")?;
-        let is_restricted = is_standby && !self.has_damaged_account();
-        let access = if is_restricted { RootAccess::Restricted } else { RootAccess::Full };
+        // Only root can repair the driver's account. Where its procedures could write then, that
+        // takes an operator's pause.
+        let must_repair = self.has_damaged_account()
+            && (is_paused || !read_only_admins::has_root_procedure(session).await?);
+        let access =
+            if is_standby && !must_repair { RootAccess::Restricted } else { RootAccess::Full };
         read_only_admins::set_root_access(session, access).await
     }
 
-    /// Only root can repair the driver's account. An open session still has its old privileges.
+    /// An open session still has its old privileges.
     fn has_damaged_account(&self) -> bool {
         let process = self.process.borrow();
         let scan = process.privilege_scan.state();
@@ -445,12 +449,11 @@ impl Driver for Mariadb {
                 then set global innodb_flush_log_at_trx_commit = 1; end if;
             end";
         self.reconcile_unit().await;
-        let _ = system_tables::own_version_file(&self.settings.directory).await; // a convenience
         self.with_session(async |session| {
             // Opens the second session while there is room. A full server is reported as busy.
             let _ = self.with_session(async |_| Ok(())).await;
             // This comes first, because the rest fails if the driver has lost privileges.
-            let root = Box::pin(self.reconcile_root(session)).await;
+            let root = Box::pin(self.reconcile_root(session, false)).await;
             session.run(&[RESTORE_DURABILITY]).await?;
             let is_blocked = primary::has_backup_wait(session).await.unwrap_or(false);
             let count = self.process.borrow().backup_wait_count.saturating_add(1);
@@ -512,7 +515,7 @@ impl Driver for Mariadb {
 
     async fn reconcile_paused(&self) -> Result<()> {
         self.reconcile_unit().await;
-        Ok(())
+        self.with_session(async |session| self.reconcile_root(session, true).await).await
     }
 
     /// A long recovery goes on after this returns, and the copy's role is then `starting`.

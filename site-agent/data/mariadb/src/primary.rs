@@ -109,6 +109,15 @@ impl Mariadb {
         session.end_sessions(&self.client_sessions()).await
     }
 
+    /// Uses the second session, because a stalled disk must not hold up a demotion.
+    async fn try_restrict_root(&self) {
+        let restrict = self.with_session(async |other| {
+            self.set_root_access(other, RootAccess::Restricted).await;
+            Ok(())
+        });
+        let _ = timeout(Duration::from_millis(200), Box::pin(restrict)).await;
+    }
+
     pub(crate) async fn write_log_record(&self, record: LogRecord) -> Result<()> {
         write_file(&self.settings.directory.join(LOG_RECORD_FILE), record.encode()).await
     }
@@ -178,10 +187,7 @@ impl Mariadb {
         }
         let answer = session.run(&["select @@read_only and @@global.tx_read_only demoted"]).await?;
         if !answer.flag("demoted")? {
-            // This needs the disk, so in an emergency it must not delay the end of the writes.
-            if urgency == Urgency::Planned {
-                self.set_root_access(session, RootAccess::Restricted).await;
-            }
+            self.try_restrict_root().await;
             let mut limit = Duration::from_millis(200);
             while !session.try_for(limit, READ_LOCK).await? {
                 // Unlike the read lock, this one does not wait for a long UPDATE.
@@ -201,13 +207,7 @@ impl Mariadb {
             session.run(&["set global tx_read_only = 1"]).await?;
             self.end_client_sessions(session).await?;
             session.run(&["set global read_only = 1", "unlock tables"]).await?;
-            if urgency != Urgency::Planned {
-                let restrict = self.with_session(async |other| {
-                    self.set_root_access(other, RootAccess::Restricted).await;
-                    Ok(())
-                });
-                let _ = timeout(Duration::from_millis(200), Box::pin(restrict)).await;
-            }
+            self.try_restrict_root().await; // a client's lock may have failed the first attempt
         }
         session.stop_appliers(&foreign).await?;
         session.run(&[RELEASE_LOCK]).await.map(drop)

@@ -2,6 +2,7 @@
 //!
 //! `GRANT ALL ON *.*` includes that privilege, and `tx_read_only` is only a session's default. Each
 //! copy revokes it outside the log, so no commit waits, and a former primary returns without it.
+//! Only a primary's root keeps it.
 //!
 //! A procedure lends its definer's privilege to each caller. A view or a function does not, because
 //! the server checks `read_only` when it locks the tables of the caller's statement.
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use tierce_driver_api::{Context as _, NoticeQueue, Result};
 
+use crate::primary::is_not_committing;
 use crate::session::{Session, quote};
 
 /// A `GRANT` that waits for a lost standby locks the accounts.
@@ -85,10 +87,21 @@ pub(crate) enum RootAccess {
     Restricted,
 }
 
+/// True if it cannot tell in time.
+pub(crate) async fn has_root_procedure(session: &mut Session) -> Result<bool> {
+    let query = format!(
+        "select name from mysql.proc where definer = 'root@localhost' and {LENDS_PRIVILEGES}
+        limit 1"
+    );
+    let found = session.query_for(QUERY_TIMEOUT, &query).await?;
+    Ok(found.is_none_or(|found| !found.all("name").is_empty()))
+}
+
 /// Gives back only a privilege that it has taken.
 pub(crate) async fn set_root_access(session: &mut Session, access: RootAccess) -> Result<()> {
     let query = format!(
-        "select ({HAS_PRIVILEGE}) <> 0 has_privilege, json_exists(priv, {REVOCATION_MARKER}) is_marked
+        "select ({HAS_PRIVILEGE}) <> 0 has_privilege,
+            json_exists(priv, {REVOCATION_MARKER}) is_marked
         from mysql.global_priv where {ROOT_ROW} and current_user() <> 'root@localhost'"
     );
     let root = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
@@ -102,11 +115,10 @@ pub(crate) async fn set_root_access(session: &mut Session, access: RootAccess) -
         };
         revocation.await.context("cannot revoke READ_ONLY ADMIN from root")?;
         // A running procedure keeps the privilege, and shows its definer as its user.
-        let may_write = format!(
-            "@@read_only and user = 'root' and exists (select 1 from mysql.proc
-                where definer = 'root@localhost' and {LENDS_PRIVILEGES})"
-        );
-        session.kill_sessions(&may_write).await?;
+        if has_root_procedure(session).await? {
+            let may_write = format!("@@read_only and user = 'root' and {}", is_not_committing());
+            session.kill_sessions(&may_write).await?;
+        }
     } else if access == RootAccess::Full && is_set("is_marked") {
         let grant = async {
             run_unlogged(session, "grant read_only admin on *.* to root@localhost").await?;

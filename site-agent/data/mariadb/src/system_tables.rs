@@ -3,16 +3,23 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{AccessFlags, access};
 use tierce_driver_api::Result;
 use tierce_driver_api::tools::blocking;
-use tierce_sys::fs::AtomicWrite;
 use tierce_ticket::data::{CopyRole, StoreObservation, WarningKind};
 
+use crate::settings::Settings;
+
 const PRIMARY_WARNING: &str = "its system tables are outdated: run `mariadb-upgrade --force`";
-const STANDBY_WARNING: &str = "its system tables are outdated: pause the copy, run \
-    `mariadb -e 'set global tx_read_only=0' && runuser -u mysql -- mariadb-upgrade -u mysql \
-    --force`, and resume it";
+
+/// A standby's root cannot write, but may own the version file.
+fn standby_warning(Settings { user, directory, .. }: &Settings) -> String {
+    format!(
+        "its system tables are outdated: pause the copy, run `chown {user} {}/*_info && \
+        mariadb -e 'set global tx_read_only=0' && \
+        runuser -u {user} -- mariadb-upgrade -u {user} --force`, and resume it",
+        directory.display()
+    )
+}
 
 /// MariaDB's own record of the tables' version. Its name changed in version 11.
 fn version_file(directory: &Path) -> Option<PathBuf> {
@@ -45,33 +52,19 @@ pub(crate) fn record_source_version(directory: &Path, version: &str) -> Result<(
     Ok(())
 }
 
-/// Root may have created the file, but a standby's upgrade runs as the store's user.
-pub(crate) async fn own_version_file(directory: &Path) -> Result<()> {
-    let directory = directory.to_owned();
-    blocking(move || {
-        if let Some(file) = version_file(&directory)
-            && access(&file, AccessFlags::W_OK).is_err()
-        {
-            AtomicWrite::durable().write(&file, fs::read(&file)?)?;
-        }
-        Ok(())
-    })
-    .await
-}
-
 pub(crate) async fn annotate(
-    directory: &Path,
+    settings: &Settings,
     version: String,
     observation: &mut StoreObservation,
 ) -> Result<()> {
-    let directory = directory.to_owned();
+    let directory = settings.directory.clone();
     if blocking(move || Ok(is_outdated(&directory, &version))).await? {
         let (kind, text) = if observation.role == CopyRole::Primary {
-            (WarningKind::Other, PRIMARY_WARNING)
+            (WarningKind::Other, PRIMARY_WARNING.to_owned())
         } else {
-            (WarningKind::Promotion, STANDBY_WARNING)
+            (WarningKind::Promotion, standby_warning(settings))
         };
-        observation.warnings.entry(kind).or_insert_with(|| text.to_owned());
+        observation.warnings.entry(kind).or_insert(text);
     }
     Ok(())
 }

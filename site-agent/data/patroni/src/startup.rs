@@ -17,7 +17,7 @@ use crate::rest::REQUEST_TIMEOUT;
 
 /// One rewrite can change the file's time more than once.
 const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
-/// The agent repeats a start that has neither succeeded nor failed within this time.
+/// An older count of attempts belongs to another start.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 const START_ERROR: &str = "Patroni does not start PostgreSQL; see the log of Patroni";
 

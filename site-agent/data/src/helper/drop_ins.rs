@@ -3,15 +3,19 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tierce_driver_api::{ServiceUnit, StandbyStart};
 use tierce_sys::fs::AtomicWrite;
 
-use super::launch::systemctl;
+use super::launch::{systemctl, systemctl_within};
 
 pub(super) const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 const PERSISTENT_UNIT_DIR: &str = "/etc/systemd/system";
+
+/// The helper answers nothing else meanwhile, and a demotion may need it.
+const RECONCILE_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 const BOOT_FILE: &str = "tierce-boot.conf";
 const BLOCK_FILE: &str = "tierce-boot-block.conf";
@@ -60,8 +64,15 @@ pub(super) fn reconcile_boot(unit: &ServiceUnit, has_boot_rule: bool) -> Result<
     let lines = format_standby_start(start);
     let content = format!("# Tierce starts this server as a standby.\n[Service]\n{lines}");
     let written = write_if_missing(&drop_in_path(PERSISTENT_UNIT_DIR, unit, BOOT_FILE)?, &content);
-    let reloaded = reload_if(matches!(written, Ok(true)));
-    let is_safe = has_boot_rule || applies_standby_start(&show_start(unit)?, start);
+    if matches!(written, Ok(true)) {
+        request_reload();
+    }
+    let properties = (!has_boot_rule).then(|| show_start(unit));
+    let is_safe = match properties.transpose() {
+        Ok(properties) => properties.is_none_or(|text| applies_standby_start(&text, start)),
+        // A busy systemd changes nothing, and the next call asks again.
+        Err(_) => !is_blocked(unit)?,
+    };
     let changes = [PERSISTENT_UNIT_DIR, RUNTIME_UNIT_DIR].map(|root| {
         let path = drop_in_path(root, unit, BLOCK_FILE)?;
         if is_safe {
@@ -70,24 +81,27 @@ pub(super) fn reconcile_boot(unit: &ServiceUnit, has_boot_rule: bool) -> Result<
             write_if_missing(&path, BLOCK_CONTENT)
         }
     });
-    reloaded.and(reload_if(changes.iter().any(|change| matches!(change, Ok(true)))))?;
+    if changes.iter().any(|change| matches!(change, Ok(true))) {
+        request_reload();
+    }
     changes.into_iter().try_for_each(|change| change.map(drop))?;
     ensure!(
         is_safe,
-        "{} is blocked by {BLOCK_FILE}, because it would start a writable server",
+        "its unit is blocked, because it would start a writable server; see: systemctl cat {}",
         unit.name
     );
     // A read-only `/etc` is no fault while the server's own files have the rule.
     if has_boot_rule { Ok(()) } else { written.map(drop) }
 }
 
-fn reload_if(has_changed: bool) -> Result<()> {
-    if has_changed { systemctl(&["daemon-reload"]).map(drop) } else { Ok(()) }
+/// systemd finishes a slow reload by itself, and a boot needs none.
+fn request_reload() {
+    let _ = systemctl_within(RECONCILE_CALL_TIMEOUT, &["daemon-reload"]);
 }
 
 fn show_start(unit: &ServiceUnit) -> Result<String> {
     let properties = "ExecStart,Environment,EnvironmentFiles,NeedDaemonReload";
-    systemctl(&["show", "-p", properties, "--", &unit.name])
+    systemctl_within(RECONCILE_CALL_TIMEOUT, &["show", "-p", properties, "--", &unit.name])
 }
 
 /// `properties` is the output of `show_start`.

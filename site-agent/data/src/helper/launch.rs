@@ -154,7 +154,8 @@ impl Helper {
         ] {
             command.args(["-p", property]);
         }
-        run_tool(command.arg("/bin/sh").args(arguments.iter().map(|a| a.replace('$', "$$"))))?;
+        command.arg("/bin/sh").args(arguments.iter().map(|a| a.replace('$', "$$")));
+        run_tool(&mut command, LAUNCH_TIMEOUT)?;
         self.wait_for_process(|| Ok(systemctl(&["is-active", &unit]).is_err()))
     }
 
@@ -205,13 +206,16 @@ impl Helper {
 }
 
 pub(super) fn systemctl(arguments: &[&str]) -> Result<String> {
-    run_tool(Command::new("systemctl").args(arguments))
+    systemctl_within(LAUNCH_TIMEOUT, arguments)
 }
 
-fn run_tool(command: &mut Command) -> Result<String> {
+pub(super) fn systemctl_within(timeout: Duration, arguments: &[&str]) -> Result<String> {
+    run_tool(Command::new("systemctl").args(arguments), timeout)
+}
+
+fn run_tool(command: &mut Command, timeout: Duration) -> Result<String> {
     // HOME names a folder of the store's user.
-    let output =
-        ProgramRunner::foreground(LAUNCH_TIMEOUT).blocking_output(command.env_remove("HOME"))?;
+    let output = ProgramRunner::foreground(timeout).blocking_output(command.env_remove("HOME"))?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

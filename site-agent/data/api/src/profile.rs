@@ -49,7 +49,12 @@ pub enum StandbyStart {
     /// Replaces the unit's command with this program and its arguments.
     Command(Vec<String>),
     /// Sets an environment variable that the unit's command passes to the server.
-    Variable { name: &'static str, options: &'static str },
+    Variable {
+        name: &'static str,
+        options: String,
+        /// The options name this file, so the unit creates it if a restore has left it out.
+        required_file: PathBuf,
+    },
 }
 
 /// Files in the data directory that decide whether a restarted server accepts writes (D3).

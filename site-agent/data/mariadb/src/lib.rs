@@ -8,6 +8,7 @@ mod definition_scan;
 mod engine_scan;
 mod filters;
 mod foreign;
+mod init_file;
 mod primary;
 mod privileges;
 mod read_only_admins;
@@ -49,6 +50,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, ClosedLogProbe};
 use crate::foreign::DomainCheck;
+use crate::init_file::INIT_FILE;
 use crate::read_only_admins::RootAccess;
 use crate::session::{
     AWAITS_STANDBY, DUMP_PROBLEMS, Session, is_access_denied, is_busy, is_not_listening,
@@ -229,10 +231,13 @@ impl Mariadb {
         Ok(())
     }
 
-    async fn reconcile_unit(&self) {
+    /// Makes sure that the next start yields a standby, whoever starts the server.
+    async fn reconcile_next_start(&self) -> Result<()> {
         let has_boot_rule = self.refresh_options().await.is_ok()
             && self.cached_options.borrow().options.starts_as_standby();
+        let written = self.write_init_file().await;
         self.helper.reconcile_unit(has_boot_rule).await;
+        written
     }
 
     async fn find_problem(&self, session: &mut Session) -> Result<Option<String>> {
@@ -354,8 +359,11 @@ impl Mariadb {
 impl Driver for Mariadb {
     fn profile(spec: &StoreSpec) -> Result<Profile> {
         let settings = Settings::parse(&spec.params)?;
-        let standby_start =
-            Some(StandbyStart::Variable { name: "MYSQLD_OPTS", options: STANDBY_OPTIONS });
+        let standby_start = Some(StandbyStart::Variable {
+            name: "MYSQLD_OPTS",
+            options: format!("{STANDBY_OPTIONS} --init-file={INIT_FILE}"),
+            required_file: settings.directory.join(INIT_FILE),
+        });
         let socket_folder = settings.socket.parent().map(Path::to_owned);
         Ok(Profile {
             user: settings.user,
@@ -448,7 +456,7 @@ impl Driver for Mariadb {
             if @@innodb_flush_log_at_trx_commit in (0, 2)
                 then set global innodb_flush_log_at_trx_commit = 1; end if;
             end";
-        self.reconcile_unit().await;
+        let next_start = self.reconcile_next_start().await;
         self.with_session(async |session| {
             // Opens the second session while there is room. A full server is reported as busy.
             let _ = self.with_session(async |_| Ok(())).await;
@@ -508,14 +516,15 @@ impl Driver for Mariadb {
             if !status.is_read_only && !status.semi_sync.is_enabled {
                 self.renumber_reset_log(session, &status).await?;
             }
-            outcome
+            outcome.and(next_start)
         })
         .await
     }
 
     async fn reconcile_paused(&self) -> Result<()> {
-        self.reconcile_unit().await;
-        self.with_session(async |session| self.reconcile_root(session, true).await).await
+        let next_start = self.reconcile_next_start().await;
+        self.with_session(async |session| self.reconcile_root(session, true).await).await?;
+        next_start
     }
 
     /// A long recovery goes on after this returns, and the copy's role is then `starting`.
@@ -529,13 +538,11 @@ impl Driver for Mariadb {
             self.helper.change_file(FileChange::CreateDir(folder.into(), 0o755)).await?;
         }
         let log_start = self.log_length();
-        self.reconcile_unit().await;
-        self.helper.start_server(settings.server_command(), &settings.log).await?;
-        let answers = async || {
-            let Ok(mut session) = self.take_session().await else { return Ok(false) };
-            self.set_root_access(&mut session, RootAccess::Restricted).await;
-            Ok(true)
-        };
+        let _ = self.reconcile_next_start().await; // `reconcile` reports a failure
+        let mut server = settings.server_command();
+        server.arg(format!("--init-file={INIT_FILE}"));
+        self.helper.start_server(server, &settings.log).await?;
+        let answers = async || Ok(self.take_session().await.is_ok());
         let limit = Duration::from_secs(3);
         let has_answered = tokio::time::timeout(limit, wait_until(Duration::MAX, answers)).await;
         if has_answered.is_ok() || self.is_running().await? {

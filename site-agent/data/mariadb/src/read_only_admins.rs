@@ -23,6 +23,7 @@ const HAS_PRIVILEGE: &str = "json_value(priv, '$.access')
 const LENDS_PRIVILEGES: &str =
     "security_type = 'DEFINER' and type <> 'FUNCTION' and db not in ('mysql', 'sys')";
 const ROOT_ROW: &str = "user = 'root' and host = 'localhost'";
+const REVOKE_FROM_ROOT: &str = "revoke read_only admin on *.* from root@localhost";
 /// A key in root's row, which the server ignores. So it also travels with a backup.
 const REVOCATION_MARKER: &str = "'$.tierce_revoked'";
 
@@ -87,6 +88,25 @@ pub(crate) enum RootAccess {
     Restricted,
 }
 
+fn mark_root_statement() -> String {
+    format!(
+        "update mysql.global_priv set priv = json_set(priv, {REVOCATION_MARKER}, 1)
+        where {ROOT_ROW}"
+    )
+}
+
+/// Has the effect of `RootAccess::Restricted`, and never fails. It spares root if the driver could
+/// not give the privilege back.
+pub(crate) fn restrict_root_statement(driver_user: &str) -> String {
+    format!(
+        "begin not atomic declare exit handler for sqlexception begin end;
+        if (select count(*) from mysql.global_priv where {} and {HAS_PRIVILEGE}) = 2
+        then {}; {REVOKE_FROM_ROOT}; end if; end",
+        is_local_admin(driver_user),
+        mark_root_statement()
+    )
+}
+
 /// True if it cannot tell in time.
 pub(crate) async fn has_root_procedure(session: &mut Session) -> Result<bool> {
     let query = format!(
@@ -106,12 +126,10 @@ pub(crate) async fn set_root_access(session: &mut Session, access: RootAccess) -
     );
     let root = session.query_for(QUERY_TIMEOUT, &query).await?.unwrap_or_default();
     let is_set = |column| root.text(column) == "1";
-    let set_row = |value| format!("update mysql.global_priv set priv = {value} where {ROOT_ROW}");
     if access == RootAccess::Restricted && is_set("has_privilege") {
         let revocation = async {
-            run_unlogged(session, &set_row(format!("json_set(priv, {REVOCATION_MARKER}, 1)")))
-                .await?;
-            run_unlogged(session, "revoke read_only admin on *.* from root@localhost").await
+            run_unlogged(session, &mark_root_statement()).await?;
+            run_unlogged(session, REVOKE_FROM_ROOT).await
         };
         revocation.await.context("cannot revoke READ_ONLY ADMIN from root")?;
         // A running procedure keeps the privilege, and shows its definer as its user.
@@ -122,7 +140,11 @@ pub(crate) async fn set_root_access(session: &mut Session, access: RootAccess) -
     } else if access == RootAccess::Full && is_set("is_marked") {
         let grant = async {
             run_unlogged(session, "grant read_only admin on *.* to root@localhost").await?;
-            run_unlogged(session, &set_row(format!("json_remove(priv, {REVOCATION_MARKER})"))).await
+            let unmark = format!(
+                "update mysql.global_priv set priv = json_remove(priv, {REVOCATION_MARKER})
+                where {ROOT_ROW}"
+            );
+            run_unlogged(session, &unmark).await
         };
         grant.await.context("cannot give READ_ONLY ADMIN back to root")?;
     }

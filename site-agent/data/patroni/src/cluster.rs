@@ -56,6 +56,10 @@ impl DynamicConfig {
         limits.collect()
     }
 
+    pub(crate) fn is_standby_cluster(&self) -> bool {
+        self.standby_cluster.is_object()
+    }
+
     /// True if Patroni starts a stopped leader as a standby that follows nobody.
     pub(crate) fn is_idle(&self) -> bool {
         let command = self.standby_cluster["restore_command"].as_str().unwrap_or_default();
@@ -195,7 +199,7 @@ impl StandbyMode {
         let mut table =
             json!({ "restore_command": self.to_string(), "recovery_min_apply_delay": "0" });
         // In a new table, Patroni would keep a null as a value.
-        if current.standby_cluster.is_object() {
+        if current.is_standby_cluster() {
             for key in ["host", "port", "primary_slot_name"] {
                 table[key] = Value::Null;
             }

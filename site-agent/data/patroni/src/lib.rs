@@ -426,6 +426,7 @@ impl Driver for Patroni {
         }
         if session.query_bool("pg_is_in_recovery()").await? {
             self.healthy_at.set(None); // a move relies on the next observation (O5)
+            let _ = self.restore_standby_cluster().await; // `observe` reports a silent Patroni
             let _ = self.reconcile_upstream_role(false).await; // status shows a missing stream
             let url = self.find_unhealthy_etcd().await;
             self.readiness.borrow_mut().unhealthy_etcd_url = url;

@@ -12,7 +12,7 @@ use tierce_postgresql::remote::AccessMode;
 use tierce_postgresql::session::{REPLAYED_ALL, quote_literal};
 use tokio::time::timeout;
 
-use crate::cluster::{StandbyMode, UpstreamRole, parse_upstream};
+use crate::cluster::{DynamicConfig, StandbyMode, UpstreamRole, parse_upstream};
 use crate::readiness::CLOSED_PROBLEM;
 use crate::rest::REQUEST_TIMEOUT;
 use crate::{HAS_NO_UPSTREAM, POLL_TIMEOUT, Patroni, START_TIMEOUT, change_file};
@@ -59,6 +59,23 @@ impl Patroni {
         Ok(())
     }
 
+    /// Without that table, Patroni answers a load balancer's `/primary` for a standby.
+    pub(crate) async fn restore_standby_cluster(&self) -> Result<()> {
+        if self.following_marker().exists() {
+            let config: DynamicConfig = self.rest_client(POLL_TIMEOUT)?.get("/config").await?;
+            if !config.is_standby_cluster() && self.is_leader().await? {
+                self.keep_upstream().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A site's only copy always counts as its leader.
+    async fn is_leader(&self) -> Result<bool> {
+        let local = &self.spec.local_copy;
+        Ok(local.node().is_none() || self.leader().await?.as_deref() == Some(local.as_str()))
+    }
+
     /// Returns `None` for an upstream at this site, which Patroni connects by itself.
     fn parse_remote_upstream(&self, restore_command: &str) -> Option<(Peer, UpstreamRole)> {
         let (name, role) = parse_upstream(restore_command)?;
@@ -79,8 +96,7 @@ impl Patroni {
             return Ok(false);
         }
         // The mode applies to all members, and the leader has the longest log.
-        let local = &self.spec.local_copy;
-        if local.node().is_some() && self.leader().await?.as_deref() != Some(local.as_str()) {
+        if !self.is_leader().await? {
             return Ok(false);
         }
         if is_paused {

@@ -40,7 +40,10 @@ pub(super) fn format_standby_start(start: &StandbyStart) -> String {
         StandbyStart::Command(words) => {
             format!("ExecStart=\nExecStart=\"{}\"\n", words.join("\" \""))
         }
-        StandbyStart::Variable { name, options } => format!("Environment=\"{name}={options}\"\n"),
+        StandbyStart::Variable { name, options, required_file } => format!(
+            "Environment=\"{name}={options}\"\nExecStartPre=-touch \"{}\"\n",
+            required_file.display()
+        ),
     }
 }
 
@@ -112,7 +115,7 @@ fn applies_standby_start(properties: &str, start: &StandbyStart) -> bool {
     properties.contains("NeedDaemonReload=no")
         && match start {
             StandbyStart::Command(words) => has_text("ExecStart=", words.join(" ")),
-            StandbyStart::Variable { name, options } => {
+            StandbyStart::Variable { name, options, .. } => {
                 let mut files =
                     values("EnvironmentFiles=").filter_map(|value| value.rsplit_once(" ("));
                 has_text("ExecStart=", format!("${name}"))
@@ -147,7 +150,11 @@ mod tests {
 
     #[test]
     fn each_way_to_override_the_options_is_found() {
-        let start = StandbyStart::Variable { name: "OPTS", options: "--read-only" };
+        let start = StandbyStart::Variable {
+            name: "OPTS",
+            options: "--read-only".to_owned(),
+            required_file: PathBuf::new(),
+        };
         let file = tempfile::NamedTempFile::new().unwrap();
         let properties = format!(
             "ExecStart={{ argv[]=/bin/db $OPTS ; }}\nEnvironment=A=1 OPTS=--read-only\n\

@@ -66,7 +66,7 @@ table() {
 	echo "sites.$OTHER_SITE = \"$OTHER_ADDRESS\""
 }
 
-# The client is root, whom read_only does not stop. It prints a key only after its commit.
+# The client prints a key only after its commit.
 write() {
 	local one="set @id = uuid(), @timeline = (select timeline from tierce.copy);
 		insert into app.t values (@id);
@@ -114,5 +114,9 @@ take_lock) # another account takes the driver's user lock
 	until sql -e 'show processlist' | grep -q 'User sleep.*get_lock'; do sleep 0.05; done
 	;;
 keys) sql -e 'select id from app.t' ;;
-run) sql -e "$2" ;;
+run) # only the driver's account can write at a standby
+	[[ $2 != 'set tx_read_only = 0'* ]] ||
+		exec runuser -u mysql -- mariadb --no-defaults --socket "$DATA.sock" -BN -u mysql -e "$2"
+	sql -e "$2"
+	;;
 esac

@@ -14,7 +14,7 @@ const PRIMARY_WARNING: &str = "its system tables are outdated: run `mariadb-upgr
 /// A standby's root cannot write, but may own the version file.
 fn standby_warning(Settings { user, directory, .. }: &Settings) -> String {
     format!(
-        "its system tables are outdated: pause the copy, run `chown {user} {}/*_info && \
+        "its system tables are outdated: pause the copy, run `chown -h {user} {}/*_info && \
         mariadb -e 'set global tx_read_only=0' && \
         runuser -u {user} -- mariadb-upgrade -u {user} --force`, and resume it",
         directory.display()

@@ -181,6 +181,7 @@ impl Patroni {
             }
             let session = self.session().await?;
             session.replay_all().await?;
+            access_fault::ensure_sessions_can_start(&self.server(), &session).await?;
             let must_restart = std::mem::take(&mut may_restart)
                 && (self.has_outdated_limit().await?
                     || access_fault::needs_restart(&self.server(), &session).await?);

@@ -7,7 +7,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use tierce_driver_api::Result;
+use tierce_driver_api::{Result, bail};
 use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::net::TcpSocket;
 
@@ -75,6 +75,24 @@ pub async fn needs_restart(server: &LocalServer, session: &Session) -> Result<bo
     }
 }
 
+/// A promotion would serve nobody, and would keep the old primary from returning.
+///
+/// # Errors
+///
+/// Fails if a library that each session must load is missing, or the server gives no valid answer.
+pub async fn ensure_sessions_can_start(server: &LocalServer, session: &Session) -> Result<()> {
+    let has_libraries = "exists (select from pg_settings where name = 'session_preload_libraries'
+        and setting <> '' and source = 'configuration file')";
+    if session.query_bool(has_libraries).await?
+        && let Err(error) = Box::pin(Session::check_login(server)).await
+        && let Some(cause) = error.downcast_ref::<MissingFile>()
+        && !has_deleted_mapping(server).await
+    {
+        bail!("no client can log in: {cause}; correct session_preload_libraries, and reload");
+    }
+    Ok(())
+}
+
 /// A setting that awaits a restart counts as an error here, and as untested.
 async fn has_proven_configuration(server: &LocalServer, session: &Session) -> Result<bool> {
     let condition = "not exists (select from pg_file_settings where error is not null)
@@ -92,12 +110,16 @@ async fn has_proven_configuration(server: &LocalServer, session: &Session) -> Re
 /// From version 15 on, a login opens the statistics in shared memory. The postmaster's mappings
 /// come first, because a login starts a process.
 pub(crate) async fn has_lost_shared_memory(server: &LocalServer) -> bool {
+    has_deleted_mapping(server).await
+        && server.data_version() >= Some(15)
+        && Box::pin(Session::check_login(server)).await.is_err_and(|e| e.is::<MissingFile>())
+}
+
+async fn has_deleted_mapping(server: &LocalServer) -> bool {
     let Some(lock) = server.lock_file() else { return false };
     let maps = tokio::fs::read_to_string(format!("/proc/{}/maps", lock.pid)).await;
     let is_deleted = |line: &str| line.ends_with(" (deleted)") && line.contains("/shm/PostgreSQL.");
     maps.is_ok_and(|maps| maps.lines().any(is_deleted))
-        && server.data_version() >= Some(15)
-        && Box::pin(Session::check_login(server)).await.is_err_and(|e| e.is::<MissingFile>())
 }
 
 fn find_missing_socket(lock: &LockFile) -> Option<String> {

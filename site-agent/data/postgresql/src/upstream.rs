@@ -224,6 +224,7 @@ impl Postgresql {
             self.search_archive(timeline).await
         };
         tokio::try_join!(replay, search_archive)?;
+        access_fault::ensure_sessions_can_start(&self.server, &session).await?;
         self.stop_if_restart_is_needed(&session).await
     }
 

@@ -15,13 +15,13 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_KNOWN_SERVERS: usize = 4096;
 
 #[derive(Default)]
-struct Server {
+struct ServerRecord {
     is_mysql: bool,
     connection_count: u8,
 }
 
-fn known_servers() -> MutexGuard<'static, BTreeMap<SocketAddr, Server>> {
-    static SERVERS: Mutex<BTreeMap<SocketAddr, Server>> = Mutex::new(BTreeMap::new());
+fn known_servers() -> MutexGuard<'static, BTreeMap<SocketAddr, ServerRecord>> {
+    static SERVERS: Mutex<BTreeMap<SocketAddr, ServerRecord>> = Mutex::new(BTreeMap::new());
     SERVERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

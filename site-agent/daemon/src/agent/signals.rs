@@ -59,7 +59,7 @@ impl SignalListener {
     pub(super) async fn recv(&mut self) -> SignalAction {
         loop {
             match self.recv_undelayed().await {
-                SignalAction::Terminate if self.start_preparations() => {}
+                SignalAction::Terminate if self.start_handover_preparations() => {}
                 SignalAction::Terminate if self.site_stop.announce_leave() => {}
                 // The process would end without a handover.
                 SignalAction::Restart(_) if self.is_preparing() => {}
@@ -74,7 +74,7 @@ impl SignalListener {
     }
 
     /// Returns true if the termination must wait for them. A second signal ends that wait.
-    fn start_preparations(&mut self) -> bool {
+    fn start_handover_preparations(&mut self) -> bool {
         let is_due = self.preparations.is_none() && self.accepted_restart.borrow().is_none();
         let config = self.config.as_ref().filter(|_| is_due);
         let tasks = config.map(|config| spawn_shutdown_preparations(&config.get()));

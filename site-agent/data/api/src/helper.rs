@@ -33,7 +33,7 @@ pub enum HelperRequest {
     ReadSecret(PathBuf),
     ChangeFile(FileChange),
     ReconcileUnit {
-        has_boot_rule: bool,
+        is_config_safe: bool,
     },
     /// Starts the unit, and answers false if the machine has no usable one.
     StartUnit,
@@ -208,9 +208,9 @@ impl HelperClient {
     }
 
     /// Keeps the profile's unit from starting a writable server, also before the agent runs (D3).
-    /// `has_boot_rule` is true if the server's own files start it as a standby.
-    pub async fn reconcile_unit(&self, has_boot_rule: bool) {
-        let result = self.call::<()>(HelperRequest::ReconcileUnit { has_boot_rule }).await;
+    /// `is_config_safe` is true if the server's own files start it as a standby.
+    pub async fn reconcile_unit(&self, is_config_safe: bool) {
+        let result = self.call::<()>(HelperRequest::ReconcileUnit { is_config_safe }).await;
         *self.unit_warning.lock().unwrap_or_else(PoisonError::into_inner) =
             result.err().map(|error| error.to_string());
     }

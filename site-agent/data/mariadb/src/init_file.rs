@@ -36,7 +36,7 @@ impl Mariadb {
         if !read_regular_file(path.clone()).await.is_ok_and(|current| current == content) {
             write_file(&path, content).await?;
         }
-        appended.map(drop).context("cannot read its init_file")
+        appended.map(drop).context("cannot read its init_file; correct that option")
     }
 }
 

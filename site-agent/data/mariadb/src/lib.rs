@@ -233,10 +233,10 @@ impl Mariadb {
 
     /// Makes sure that the next start yields a standby, whoever starts the server.
     async fn reconcile_next_start(&self) -> Result<()> {
-        let has_boot_rule = self.refresh_options().await.is_ok()
+        let is_config_safe = self.refresh_options().await.is_ok()
             && self.cached_options.borrow().options.starts_as_standby();
         let written = self.write_init_file().await;
-        self.helper.reconcile_unit(has_boot_rule).await;
+        self.helper.reconcile_unit(is_config_safe).await;
         written
     }
 

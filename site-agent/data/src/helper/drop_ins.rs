@@ -62,15 +62,15 @@ pub(super) fn is_blocked(unit: &ServiceUnit) -> Result<bool> {
 }
 
 /// Blocks the unit while neither its options nor the server's own files start a standby.
-pub(super) fn reconcile_boot(unit: &ServiceUnit, has_boot_rule: bool) -> Result<()> {
+pub(super) fn reconcile_boot(unit: &ServiceUnit, is_config_safe: bool) -> Result<()> {
     let Some(start) = &unit.standby_start else { return Ok(()) };
     let lines = format_standby_start(start);
     let content = format!("# Tierce starts this server as a standby.\n[Service]\n{lines}");
     let written = write_if_missing(&drop_in_path(PERSISTENT_UNIT_DIR, unit, BOOT_FILE)?, &content);
     if matches!(written, Ok(true)) {
-        request_reload();
+        request_daemon_reload();
     }
-    let properties = (!has_boot_rule).then(|| show_start(unit));
+    let properties = (!is_config_safe).then(|| show_start(unit));
     let is_safe = match properties.transpose() {
         Ok(properties) => properties.is_none_or(|text| applies_standby_start(&text, start)),
         // A busy systemd changes nothing, and the next call asks again.
@@ -85,7 +85,7 @@ pub(super) fn reconcile_boot(unit: &ServiceUnit, has_boot_rule: bool) -> Result<
         }
     });
     if changes.iter().any(|change| matches!(change, Ok(true))) {
-        request_reload();
+        request_daemon_reload();
     }
     changes.into_iter().try_for_each(|change| change.map(drop))?;
     ensure!(
@@ -93,12 +93,12 @@ pub(super) fn reconcile_boot(unit: &ServiceUnit, has_boot_rule: bool) -> Result<
         "its unit is blocked, because it would start a writable server; see: systemctl cat {}",
         unit.name
     );
-    // A read-only `/etc` is no fault while the server's own files have the rule.
-    if has_boot_rule { Ok(()) } else { written.map(drop) }
+    // A read-only `/etc` is no fault while the server's own files start a standby.
+    if is_config_safe { Ok(()) } else { written.map(drop) }
 }
 
 /// systemd finishes a slow reload by itself, and a boot needs none.
-fn request_reload() {
+fn request_daemon_reload() {
     let _ = systemctl_within(RECONCILE_CALL_TIMEOUT, &["daemon-reload"]);
 }
 

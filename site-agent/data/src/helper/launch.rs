@@ -81,8 +81,8 @@ impl Helper {
         }
     }
 
-    pub(super) fn reconcile_unit(&self, has_boot_rule: bool) -> Result<()> {
-        self.managed_unit().map_or(Ok(()), |unit| drop_ins::reconcile_boot(unit, has_boot_rule))
+    pub(super) fn reconcile_unit(&self, is_config_safe: bool) -> Result<()> {
+        self.managed_unit().map_or(Ok(()), |unit| drop_ins::reconcile_boot(unit, is_config_safe))
     }
 
     /// Returns false if there is no usable unit.

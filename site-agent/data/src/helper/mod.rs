@@ -104,8 +104,8 @@ impl Helper {
             HelperRequest::ReadSecret(path) => to_value(self.read_secret(&path))?,
             HelperRequest::ChangeFile(change) => to_value(self.change_file(&change)?)?,
             HelperRequest::CreateRuntimeDir => to_value(self.create_runtime_dir()?)?,
-            HelperRequest::ReconcileUnit { has_boot_rule } => {
-                self.reconcile_unit(has_boot_rule).map(|()| Value::Null)?
+            HelperRequest::ReconcileUnit { is_config_safe } => {
+                self.reconcile_unit(is_config_safe).map(|()| Value::Null)?
             }
             HelperRequest::StartUnit => to_value(self.start_unit()?)?,
             HelperRequest::StartProgram(argv) => self.start_program(&argv).map(|()| Value::Null)?,

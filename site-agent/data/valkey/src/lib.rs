@@ -201,11 +201,11 @@ impl Valkey {
     }
 
     async fn reconcile_unit(&self) {
-        let has_boot_rule = self.read_config().await.is_ok_and(|text| starts_as_standby(&text));
-        self.helper.reconcile_unit(has_boot_rule).await;
+        let is_config_safe = self.read_config().await.is_ok_and(|text| starts_as_standby(&text));
+        self.helper.reconcile_unit(is_config_safe).await;
     }
 
-    async fn repair_boot_rule(&self) -> Result<()> {
+    async fn repair_config_file(&self) -> Result<()> {
         let config = self.read_config().await?;
         if !starts_as_standby(&config) {
             let path = self.settings.config_file.canonicalize()?;
@@ -383,7 +383,7 @@ impl Driver for Valkey {
         }
         self.refresh_primary_max_memory(&status).await;
         let _ = self.save_primary_max_memory().await; // `observe` reports faults of the storage
-        let repair = self.repair_boot_rule().await;
+        let repair = self.repair_config_file().await;
         self.reconcile_unit().await;
         repair
     }

@@ -113,7 +113,8 @@ impl Handler for ControlHandler<'_> {
             }
             ControlOp::Dump { reason } => {
                 let dir = tenants.data_dir.recorder_dumps_dir();
-                let dump = tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
+                let dump =
+                    tierce_sys::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
                 let dump_error =
                     |e| refusal_error_view(FailureExitCode::Error, &format!("dumping failed: {e}"));
                 dump.await.map_err(dump_error)?.map_err(to_error_view)?.display().to_string()

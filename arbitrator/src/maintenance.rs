@@ -88,7 +88,7 @@ pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: 
     let names: Vec<(String, bool)> =
         tenants.lock_tenant_states().iter().map(|(name, e)| (name.clone(), due(e))).collect();
     let data_dir = tenants.data_dir.clone();
-    let scan_task = tokio::task::spawn_blocking(move || {
+    let scan_task = tierce_sys::task::spawn_blocking(move || {
         let scan_one = |(name, due): (String, bool)| {
             let dir = data_dir.tenant_dir(&name);
             let store_bytes = check_quotas.then(|| dir.store_size_bytes());
@@ -150,7 +150,7 @@ async fn reload_certificate(tenants: &Arc<TenantSupervisor>, name: &str) {
         dir.load_certificate(tenant.as_str())?;
         Ok::<_, ArbitratorError>(link.reload_tenant(&tenant).map_err(HostError::from)?)
     };
-    match tokio::task::spawn_blocking(load).await {
+    match tierce_sys::task::spawn_blocking(load).await {
         Ok(Ok(info)) => record_new_certificate(tenants, name, info),
         Ok(Err(e)) => {
             tracing::error!(tenant = name, "cannot load the changed certificate: {e}");

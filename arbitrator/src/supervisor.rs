@@ -245,7 +245,7 @@ impl TenantSupervisor {
             let account = MemoryAccount::for_tenant(name);
             let start = move || start_member_blocking(&host, &dir, &tenant, quota);
             let work = move || contain_panic(|| account.charge_allocations(start));
-            let result = match tokio::task::spawn_blocking(work).await {
+            let result = match tierce_sys::task::spawn_blocking(work).await {
                 Ok(Ok(result)) => result,
                 Ok(Err(panic)) => {
                     let message = format!("its records break an invariant: {panic}");
@@ -284,7 +284,7 @@ impl TenantSupervisor {
             return;
         }
         let (reason, dir) = (format!("alarm-{name}"), self.data_dir.recorder_dumps_dir());
-        tokio::task::spawn_blocking(move || match tierce_trace::dump(&reason, &dir) {
+        tierce_sys::task::spawn_blocking(move || match tierce_trace::dump(&reason, &dir) {
             Ok(path) => tracing::info!(path = %path.display(), "flight recording saved"),
             Err(e) => tracing::debug!("no recording kept: {e}"),
         });
@@ -481,7 +481,7 @@ impl TenantSupervisor {
         self.lock_tenant_states().remove(name);
         let (data_dir, tenant) = (self.data_dir.clone(), name.to_owned());
         let removal =
-            tokio::task::spawn_blocking(move || data_dir.remove_tenant(&tenant, purge)).await;
+            tierce_sys::task::spawn_blocking(move || data_dir.remove_tenant(&tenant, purge)).await;
         let archive_path = removal.map_err(|e| {
             ArbitratorError::Host(HostError::InvalidName(format!(
                 "removing tenant {name} failed: {e}"

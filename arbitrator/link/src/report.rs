@@ -82,7 +82,7 @@ async fn send_report(
     let (mut send, mut recv) = conn.accept_bi().await.ok()?;
     recv.read_to_end(0).await.ok()?;
     tracing::info!(%site, "report requested");
-    let report = tokio::task::spawn_blocking(move || provider(&site)).await.ok()?;
+    let report = tierce_sys::task::spawn_blocking(move || provider(&site)).await.ok()?;
     send.write_all(&report).await.ok()?;
     send.finish().ok()
 }

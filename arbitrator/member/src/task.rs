@@ -357,7 +357,7 @@ impl MemberTask {
         if self.member.is_store_verified() {
             self.journal.mark_not_rolled_back(self.member.durable_record_count());
             if let Some(record) = self.outdated_machine_record.take() {
-                tokio::task::spawn_blocking(move || record.accept_move());
+                tierce_sys::task::spawn_blocking(move || record.accept_move());
             }
         }
     }

@@ -12,14 +12,14 @@ mod mysql_greeting;
 mod tests;
 mod url;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::join_all;
 use nix::sys::socket::{SockaddrIn, SockaddrIn6};
 use tierce_dns::{Name, RecordType, ResponseCode, query_recursive};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use self::url::Protocol;
@@ -96,7 +96,15 @@ impl Probe {
         let (host, port) = (self.url.host(), self.url.port());
         let mut addresses: Vec<_> = match self.resolver {
             Some(server) if self.url.has_host_name() => self.resolve_via(server).await?,
-            _ => lookup_host((host, port)).await.map_err(|e| self.unresolved(&e))?.collect(),
+            _ if !self.url.has_host_name() => {
+                (host, port).to_socket_addrs().into_iter().flatten().collect()
+            }
+            _ => {
+                let target = (host.to_owned(), port);
+                let lookup = move || target.to_socket_addrs();
+                let found = tierce_sys::task::run_blocking(lookup).await;
+                found.map_err(|e| self.unresolved(&e))?.collect()
+            }
         };
         addresses.sort_unstable();
         addresses.dedup();
@@ -143,7 +151,7 @@ impl Probe {
             Protocol::Http | Protocol::Https => {
                 let probe = self.clone();
                 let get = move || http::get(&probe, address, deadline.into_std());
-                let outcome = tokio::task::spawn_blocking(get).await;
+                let outcome = tierce_sys::task::spawn_blocking(get).await;
                 outcome.map_err(|e| ProbeError::Local(e.to_string()))??
             }
             Protocol::Dns(name, kind) => query_record(address, name, *kind, deadline).await,

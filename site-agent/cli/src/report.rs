@@ -133,7 +133,7 @@ async fn collect_from_members(
     let secrets = local_secrets.clone();
     tasks.spawn(async move {
         let gathered =
-            tokio::task::spawn_blocking(move || collect_diagnostics(&local_config)).await;
+            tierce_sys::task::spawn_blocking(move || collect_diagnostics(&local_config)).await;
         let (archive, found_secrets) = gathered.unwrap_or_default();
         let _ = secrets.set(found_secrets.without_placeholder_numbers());
         MemberResponse { member: site, address: None, result: Ok(archive), took_ms: elapsed_ms() }
@@ -167,7 +167,7 @@ async fn collect_from_members(
                         let unpack =
                             |a: Vec<u8>| ReportArchive::unpack(&a).map_err(CollectError::Unpack);
                         let unpacked =
-                            tokio::task::spawn_blocking(move || response.and_then(unpack));
+                            tierce_sys::task::spawn_blocking(move || response.and_then(unpack));
                         let unpacked = unpacked.await.unwrap_or_else(|e| Err(e.into()));
                         MemberResponse {
                             member: name.to_string(),

@@ -72,11 +72,11 @@ pub(crate) async fn update_revocation_list(
     let local = config.clone();
     let find_authority =
         move || (local.current_ca_dir().map(ToOwned::to_owned), local.authority_addresses());
-    let (dir, addresses) = tokio::task::spawn_blocking(find_authority).await?;
+    let (dir, addresses) = tierce_sys::task::spawn_blocking(find_authority).await?;
     let is_newer = if let Some(dir) = dir {
         let pki = config.pki_dir();
         let is_newer =
-            tokio::task::spawn_blocking(move || Ca::open(&dir)?.sync_crl_with_member(&pki))
+            tierce_sys::task::spawn_blocking(move || Ca::open(&dir)?.sync_crl_with_member(&pki))
                 .await??;
         if is_newer {
             link.reload_tenant_async(&tenant).await?;

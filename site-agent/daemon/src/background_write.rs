@@ -1,7 +1,7 @@
 //! Keeps writes to the data directory off the main loop, which passes the lease on (S3).
 
+use tierce_sys::task::spawn_blocking;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::limits::BACKGROUND_WRITE_WAIT;

@@ -136,7 +136,7 @@ pub(crate) fn own_finding(shared: &AgentContext, config: &Config) -> Option<Find
 pub(crate) async fn update_machine_record(config: Config) {
     const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
     let record = tierce_member::MachineRecord::beside(&crate::stores::store_dir(&config));
-    let detected = tokio::task::spawn_blocking(move || record.detect_move().then_some(record));
+    let detected = tierce_sys::task::spawn_blocking(move || record.detect_move().then_some(record));
     let (Ok(Some(record)), Some(node)) = (detected.await, config.node_settings()) else { return };
     let query = || {
         let request = tierce_cluster::request::GetState;
@@ -145,7 +145,7 @@ pub(crate) async fn update_machine_record(config: Config) {
     while !query().await.is_ok_and(|state| state.quorate && state.is_journal_confirmed) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let _ = tokio::task::spawn_blocking(move || record.accept_move()).await;
+    let _ = tierce_sys::task::spawn_blocking(move || record.accept_move()).await;
 }
 
 pub(crate) fn describe_wait_after_boot() -> Finding {

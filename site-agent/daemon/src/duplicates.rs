@@ -10,7 +10,7 @@ use tierce_cib::duplicates::{
 use tierce_config::Config;
 use tierce_executor::unit_names::resolve_unit_names;
 use tierce_executor::{Executor, ResourceSpec, Settings};
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::RELOAD_DUPLICATE_CHECK_TIMEOUT;

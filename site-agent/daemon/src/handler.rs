@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tierce_executor::tag::TicketProcessTag;
 use tierce_sys::process::{CaptureLimit, ProgramRunner, Termination};
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{MAX_HANDLER_OUTPUT_BYTES, MAX_HANDLER_PROGRAMS};

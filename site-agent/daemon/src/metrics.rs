@@ -138,7 +138,7 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
     let Ok(snapshot) = server.main_runtime.spawn(capture).await else {
         return HttpResponse::plain_text(503, "the agent is shutting down\n");
     };
-    let rendering = tokio::task::spawn_blocking(move || {
+    let rendering = tierce_sys::task::spawn_blocking(move || {
         tierce_sys::priority::prefer_current_thread(); // the counters lock the agent's state too
         let mut page =
             MetricsPage::with_common_labels(&[&snapshot.config.tenant, &snapshot.config.site]);

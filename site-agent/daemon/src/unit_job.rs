@@ -14,7 +14,9 @@ pub(crate) fn has_restart_job(unit: &str, timeout: Duration) -> bool {
 
 /// The job exists before SIGTERM arrives. Returns false if systemd is absent or does not answer.
 pub(crate) async fn agent_has_stop_job(timeout: Duration) -> bool {
-    tokio::task::spawn_blocking(move || has_job(AGENT_UNIT, "stop", timeout)).await.unwrap_or(false)
+    tierce_sys::task::spawn_blocking(move || has_job(AGENT_UNIT, "stop", timeout))
+        .await
+        .unwrap_or(false)
 }
 
 fn has_job(unit: &str, job_type: &str, timeout: Duration) -> bool {

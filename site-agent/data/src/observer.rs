@@ -7,8 +7,9 @@ use anyhow::Result;
 use tierce_driver_protocol::{Action, Failure, MAX_MESSAGE_BYTES, Request};
 use tierce_rpc::{Connection, Listener, Server, ServerLimits};
 use tierce_sys::program::is_replaced;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::data::StoreHealth;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::helper::Helper;

@@ -8,9 +8,10 @@ use anyhow::{Result, anyhow, bail, ensure};
 use tierce_driver_api::{Driver, HelperClient, Profile};
 use tierce_driver_protocol::{Action, Failure, Reply, Request, Response, StoreSpec, Urgency};
 use tierce_sys::clock::boottime;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::data::{CopyRole, StoreHealth, StoreObservation, WarningKind};
 use tokio::sync::{Mutex, broadcast, oneshot};
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::DriverConstructor;

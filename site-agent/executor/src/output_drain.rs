@@ -46,7 +46,7 @@ pub(crate) fn attach_output_drain(command: &mut Command, trigger: PipeReader) {
 
 /// The forked drain cannot log its own failure. This does not wait, because a disk may be frozen.
 pub(crate) fn warn_if_drain_is_unavailable(resource: String) {
-    drop(tokio::task::spawn_blocking(move || {
+    drop(tierce_sys::task::spawn_blocking(move || {
         if let Some(missing) = missing_prerequisite(Path::new("/")) {
             tracing::warn!(
                 resource = resource.as_str(),

@@ -10,6 +10,8 @@ pub mod priority;
 #[cfg(feature = "process")]
 pub mod process;
 pub mod program;
+#[cfg(feature = "runtime")]
+pub mod task;
 
 /// The file that [`boot_id`] reads, for error messages.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";

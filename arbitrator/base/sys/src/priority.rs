@@ -209,7 +209,7 @@ impl CpuBudget {
 /// Builds the runtime for a daemon's main loop, on the calling thread.
 ///
 /// Blocking tasks share locks with the lease's threads, so busy processes must not starve them.
-/// Their threads outlast the usual monitor intervals, because the loop waits for each new one.
+/// Their threads outlast the usual monitor intervals, because a new one can be slow to start.
 ///
 /// # Errors
 ///

@@ -7,7 +7,6 @@
 //! The runner reaps the program only after it has sent its last signal. Until then the pid cannot
 //! be reused, so no signal hits another process. Dropping the future of a run kills the program.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -17,7 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -32,7 +31,8 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{sleep, timeout};
 
-use crate::priority::{self, Priority};
+use crate::priority;
+use crate::task::{Queue, spawn_realtime_thread, start_spawner};
 
 /// The longest wait for the end of the output after the program has ended.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
@@ -330,50 +330,27 @@ async fn spawn_child(command: &mut Command, group: ProcessGroup) -> io::Result<K
     }
     let mut owned_command = std::mem::replace(command, Command::new(command.get_program()));
     let (result_tx, result_rx) = oneshot::channel();
-    run_on_new_thread(Box::new(move || {
+    run_on_new_thread(move || {
         let child = KillOnDropChild::spawn(&mut owned_command, group);
         drop(pid_tx);
         let _ = result_tx.send((owned_command, child));
-    }))?;
+    })?;
     let mut pending = PendingSpawn { result_rx, pid_rx, group };
     let (returned_command, child) = (&mut pending.result_rx).await.map_err(io::Error::other)?;
     *command = returned_command;
     child
 }
 
-type SpawnJob = Box<dyn FnOnce() + Send>;
-
-/// Even a new thread waits in the kernel while any process changes its cgroup. So only the first
-/// call creates a thread, and that one creates the others. A job without a thread is dropped.
-fn run_on_new_thread(job: SpawnJob) -> io::Result<()> {
-    // A child must inherit the namespaces of the caller's thread.
-    thread_local!(static JOB_TX: RefCell<Option<mpsc::Sender<SpawnJob>>> = RefCell::default());
-    JOB_TX.with_borrow_mut(|slot| {
-        let job_tx = if let Some(job_tx) = slot {
-            job_tx
-        } else {
-            let (job_tx, job_rx) = mpsc::channel();
-            spawn_realtime_thread("spawner", move || {
-                for job in job_rx {
-                    if let Err(error) = spawn_realtime_thread("spawn", job) {
-                        tracing::warn!(%error, "cannot create the thread that starts a program");
-                    }
-                }
-            })?;
-            slot.insert(job_tx)
-        };
-        job_tx.send(job).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    })
-}
-
-/// A fork locks the memory map of the whole process, so busy processes must not preempt it.
-fn spawn_realtime_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    let thread = thread::Builder::new().name(name.into()).spawn(move || {
-        priority::prefer_current_thread();
-        let _ = priority::set_realtime(Priority::MainLoop);
-        work();
-    });
-    thread.map(drop)
+/// A job without a thread is dropped.
+fn run_on_new_thread(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let create_thread = move || {
+        if let Err(error) = spawn_realtime_thread("spawn", job) {
+            tracing::warn!(%error, "cannot create the thread that starts a program");
+        }
+    };
+    start_spawner(Queue::Programs)?
+        .send(Box::new(create_thread))
+        .map_err(|_| io::ErrorKind::BrokenPipe.into())
 }
 
 /// Ensures, without waiting, that no program starts after its cancellation.

@@ -109,7 +109,7 @@ async fn respond(
     counters: &Counters,
 ) -> Option<()> {
     // The authority does blocking disk I/O, which must stay off the link's thread.
-    let response = tokio::task::spawn_blocking(move || {
+    let response = tierce_sys::task::spawn_blocking(move || {
         answer_credential_request(&sources, client_cert.as_ref(), &bytes)
     })
     .await

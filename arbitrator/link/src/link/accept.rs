@@ -139,7 +139,8 @@ async fn accept_and_serve(
         ConnectionKind::Join { tenant, client_cert } => {
             let ca = state.served_authority(&tenant);
             let invitations = state.invitations_dir.get().cloned();
-            let existing = tokio::task::spawn_blocking(|| invitations.filter(|dir| dir.is_dir()));
+            let existing =
+                tierce_sys::task::spawn_blocking(|| invitations.filter(|dir| dir.is_dir()));
             let Ok(Ok(invitations)) = timeout(handshake_timeout, existing).await else {
                 return Err(refuse(Refusal::Timeout, None));
             };

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::state::LinkState;

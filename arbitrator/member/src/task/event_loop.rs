@@ -6,11 +6,12 @@
 
 use tierce_link::memory::MemoryAccount;
 use tierce_link::{LinkEvent, Role};
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::Input;
 use tierce_ticket::message::Message;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::{CLOSE_WRITE_ID, MAX_IDLE_SLEEP, MemberEvent, MemberTask, TaskInput};

@@ -36,7 +36,7 @@ async fn store_key_lists(link: Link, tenant: Tenant, mut lists: watch::Receiver<
     let mut has_warned = false;
     while lists.has_changed().is_ok() {
         let bytes = lists.borrow_and_update().clone();
-        let decoded = tokio::task::spawn_blocking(move || KeyList::decode(&bytes)).await;
+        let decoded = tierce_sys::task::spawn_blocking(move || KeyList::decode(&bytes)).await;
         if let Ok(Some(list)) = decoded
             && let Err(error) = link.adopt_key_list(&tenant, list, KeyListSource::Ledger).await
         {

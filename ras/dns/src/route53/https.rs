@@ -85,7 +85,7 @@ impl ApiClient {
         let zone = self.zone.clone();
         // The thread may outlive this call. A batch that arrives late is harmless, because every
         // batch is conditional.
-        let thread = tokio::task::spawn_blocking(move || {
+        let thread = tierce_sys::task::spawn_blocking(move || {
             let client = cached.map_or_else(|| SigningClient::new(&zone), Ok)?;
             Ok((client.send(&zone, &request), client))
         });

@@ -283,7 +283,9 @@ async fn cib_xml_if_changed(
     let changed = query_node(handle, |reply| NodeCommand::GetCibIfChanged(version, reply)).await?;
     let Some(cib) = changed else { return Ok(None) };
     // A large CIB must not block this thread, which also forwards lease renewals.
-    tokio::task::spawn_blocking(move || Some(cib.to_xml())).await.map_err(|_| NodeError::TaskExited)
+    tierce_sys::task::spawn_blocking(move || Some(cib.to_xml()))
+        .await
+        .map_err(|_| NodeError::TaskExited)
 }
 
 async fn observe_tickets(
@@ -300,7 +302,7 @@ async fn observe_tickets(
     let work = move || tierce_trace::contain_panic(|| observe_site(cib, &tickets));
     // `observe_site` runs the scheduler, which is slow. It must not block this thread, which also
     // forwards lease renewals.
-    let result = tokio::task::spawn_blocking(work).await.map_err(|_| NodeError::TaskExited)?;
+    let result = tierce_sys::task::spawn_blocking(work).await.map_err(|_| NodeError::TaskExited)?;
     let result = result.map_err(|panic| NodeError::ObservationFailed(panic.to_string()))?;
     result.map(Some).map_err(|error| NodeError::ObservationFailed(error.to_string()))
 }

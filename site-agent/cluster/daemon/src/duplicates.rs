@@ -5,7 +5,7 @@ use tierce_cib::agents::InstalledAgents;
 use tierce_cib::duplicates::{agents_to_identify, find_new_duplicates, primitive_definitions};
 use tierce_cib::xml::Document;
 use tierce_coordinator::{ChangeError, Consequence};
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::error::NodeError;

@@ -11,9 +11,9 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
 };
+use tierce_sys::task::spawn_blocking;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::task::spawn_blocking;
 
 fn ip_address(interface: &InterfaceAddress) -> Option<IpAddr> {
     let address = interface.address?;

@@ -18,7 +18,7 @@ pub async fn identify_agents(executor: &Executor, agents: BTreeSet<String>) -> I
             installed.parameters_by_agent.insert(name.clone(), to_agent_parameters(metadata));
         }
     }
-    let units = tokio::task::spawn_blocking(move || resolve_unit_names(&agents)).await;
+    let units = tierce_sys::task::spawn_blocking(move || resolve_unit_names(&agents)).await;
     InstalledAgents { unit_by_agent: units.unwrap_or_default(), ..installed }
 }
 

@@ -75,7 +75,8 @@ async fn handle_scrape(exporter: &ExporterState) -> HttpResponse {
             Err(e) => return HttpResponse::plain_text(503, format!("{e}\n")),
         };
         let settings = exporter.settings.clone();
-        let rendering = tokio::task::spawn_blocking(move || render_metrics(&settings, snapshot));
+        let rendering =
+            tierce_sys::task::spawn_blocking(move || render_metrics(&settings, snapshot));
         let Ok(text) = rendering.await else {
             return HttpResponse::plain_text(500, "cannot render the metrics\n");
         };

@@ -64,7 +64,7 @@ impl PendingRecord {
             Some(NodeError::TimedOut | NodeError::TaskExited) => record.is_confirmed = false,
             Some(_) => return,
         }
-        tokio::task::spawn_blocking(move || {
+        tierce_sys::task::spawn_blocking(move || {
             if let Some((old, edit)) = edit {
                 let new = match edit {
                     CibEdit::Push(xml) => Document::parse(xml).ok(),

@@ -12,8 +12,8 @@ use nix::unistd::{User, geteuid, gethostname};
 use tierce_api::control::{Actor, Caller, ChangeRecord};
 use tierce_sys::clock::unix_time;
 use tierce_sys::fs::AtomicWrite;
+use tierce_sys::task::spawn_blocking;
 use tokio::net::unix::UCred;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// A client puts the reason for its command into this environment variable.

@@ -23,7 +23,7 @@ pub(super) fn spawn_recorder_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
         while let Some(reason) = request_rx.recv().await {
             // Skip the dump on a nearly full disk, because the ledger needs the remaining space.
             let data = dir.parent().map(PathBuf::from);
-            let disk = tokio::task::spawn_blocking(|| nix::sys::statvfs::statvfs(&data?).ok());
+            let disk = tierce_sys::task::spawn_blocking(|| nix::sys::statvfs::statvfs(&data?).ok());
             let disk = disk.await.ok().flatten();
             let free = disk.filter(|disk| disk.blocks() > 0);
             if free

@@ -39,7 +39,7 @@ impl Agent {
             if readmitted_id.await.flatten().is_some() {
                 return;
             }
-            let revoked = tokio::task::spawn_blocking(move || {
+            let revoked = tierce_sys::task::spawn_blocking(move || {
                 Ca::open(&dir)?.revoke_removed_member(&name, removed_at)
             });
             if let Ok(Err(e)) = revoked.await {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use tierce_config::Config;
 use tierce_link::resolver::Resolver;
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::startup::peer_addresses;

@@ -205,7 +205,7 @@ impl<T: Clone + Send + 'static> BackgroundLoader<T> {
         load: impl FnOnce() -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         if self.loading.is_empty() {
-            self.loading.spawn_blocking(load);
+            self.loading.spawn(tierce_sys::task::run_blocking(load));
         }
         let finished = if self.latest.is_some() {
             self.loading.try_join_next()

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_gate::vip::VipManager;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
 use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
 use tierce_ticket::registry::{Registry, Ticket};
@@ -16,7 +17,6 @@ use tierce_ticket::report::{
     Fault, SambaReport, SiteReport, SiteUpdate, StartReport, TicketUpdate,
 };
 use tierce_trace::Redactor;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::outages::{OutageMonitor, OutageReports};

@@ -41,7 +41,7 @@ impl Agent {
         });
         let Some(sites) = read.await.flatten() else { return };
         let path = known_sites_path(&self.shared.config());
-        tokio::task::spawn_blocking(move || {
+        tierce_sys::task::spawn_blocking(move || {
             if fs::read_to_string(&path).ok().as_ref() != Some(&sites)
                 && let Err(e) = fs::write(&path, sites)
             {

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use tierce_config::{Config, ProbeConfig, ProbingSites};
 use tierce_handover::{ProbeMonitor, ProbeOutcome, ProbeTiming, probed_grant};
 use tierce_probe::{Probe, ProbeError};
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::ids::{Term, TicketName};
 use tierce_ticket::report::Fault;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use crate::clock;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tierce_api::control::ResourceState;
 use tierce_executor::Executor;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::registry::Ticket;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::Agent;

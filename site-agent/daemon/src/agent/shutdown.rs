@@ -160,7 +160,7 @@ impl Agent {
         }
         self.shared.host.shut_down_link("the agent ends").await;
         let shared = self.shared.clone();
-        let _ = tokio::task::spawn_blocking(move || shared.history.close()).await;
+        let _ = tierce_sys::task::spawn_blocking(move || shared.history.close()).await;
         let _ = std::fs::remove_file(self.shared.config().control_socket());
         // Wait for the hooks only after a graceful shutdown, when no successor waits for this
         // agent.
@@ -175,7 +175,7 @@ impl Agent {
     async fn handle_fatal_error(&mut self, reason: &str) {
         tracing::error!("stopping all resources after a fatal error: {reason}");
         let dir = self.shared.config().data.join("dumps");
-        let dumped = tokio::task::spawn_blocking(move || tierce_trace::dump("fatal", &dir));
+        let dumped = tierce_sys::task::spawn_blocking(move || tierce_trace::dump("fatal", &dir));
         let timing = self.shared.config().timing();
         let now = tierce_member::now().holder;
         let deadline = self

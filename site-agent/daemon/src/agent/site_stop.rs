@@ -15,8 +15,8 @@ use tierce_cluster::findings::{has_running_site_agent, is_confirmed_down, transi
 use tierce_cluster::observation::tickets::ServiceState;
 use tierce_cluster::request::{GetChangedCib, GetMembership, ObserveTickets, UpdateStatus};
 use tierce_scheduler::history::StatusChange;
+use tierce_sys::task::spawn_blocking;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::limits::{HOUSEKEEPING_INTERVAL, SHUTDOWN_RELEASE_GRACE};

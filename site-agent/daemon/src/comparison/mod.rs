@@ -12,8 +12,8 @@ use tierce_api::differences::{DifferenceKind, DifferenceSide, DifferenceView};
 use tierce_cluster::observation::definitions::DefinitionsByTicket;
 use tierce_config::Config;
 use tierce_member::MAX_DESCRIPTION_BYTES;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::ids::MemberName;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 pub(crate) use self::description::DISABLED_KEY_SUFFIX;

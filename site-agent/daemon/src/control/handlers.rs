@@ -313,7 +313,7 @@ impl RequestContext<'_> {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, RequestError> {
-        tokio::task::spawn_blocking(work).await.map_err(|_| response::member_stopped_error())
+        tierce_sys::task::spawn_blocking(work).await.map_err(|_| response::member_stopped_error())
     }
 
     /// Waits for the ledger's decision, and sends the client a progress message each second.

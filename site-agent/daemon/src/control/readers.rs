@@ -22,11 +22,11 @@ use tierce_cluster::request::GetCib;
 use tierce_config::{Config, NODE_SOCKET_NAME, SiteKind};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{Connection, Frame, FrameError, FrameReader, Listener, Server, ServerLimits};
+use tierce_sys::task::spawn_blocking;
 use tierce_trace::{Redactions, Redactor};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::receive_request;

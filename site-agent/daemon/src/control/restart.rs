@@ -14,10 +14,10 @@ use tierce_config::{Config, SiteKind, TicketConfig};
 use tierce_remedy::{Tierce, remedy};
 use tierce_sys::process::ProgramRunner;
 use tierce_sys::program;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::{Input, RestartObstacle, check_restart_budget};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::control::response::{RequestError, error_view, exit_code};

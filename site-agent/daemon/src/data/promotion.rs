@@ -11,7 +11,7 @@ use tierce_containment::{Lease, Registry, ReplicaContainment, find_cgroup_root, 
 use tierce_driver_protocol::{Action, Failure, Urgency};
 use tierce_executor::limits::{CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL};
 use tierce_sys::clock::boottime;
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::DriverError;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tierce_driver_protocol::{Account, Action, DetachOutcome, Request, Response};
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::data::StoreObservation;
-use tokio::task::spawn_blocking;
 
 use super::DriverError;
 use crate::handler::{ProgramError, run_with_input};

@@ -15,7 +15,8 @@ use tierce_config::Config;
 use tierce_link::link::{AuthorityOffer, NodeOffer, RingKeySuffix, TrustState};
 use tierce_link::pki::{AuthorityLocation, Certificate, Fingerprint, KeyList, MemberCredentials};
 use tierce_link::{Link, Tenant};
-use tokio::task::{JoinSet, spawn_blocking};
+use tierce_sys::task::spawn_blocking;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::ring_key::RingKeyRotation;

@@ -19,7 +19,7 @@ use tierce_link::link::RingKeySuffix;
 use tierce_link::pki::Fingerprint;
 use tierce_store::secret;
 use tierce_sys::fs::{AtomicWrite, rename_durably};
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::authority::CertificateError;

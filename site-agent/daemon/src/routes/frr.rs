@@ -9,7 +9,7 @@ use tierce_config::{AddressConfig, Config, RouteConfig};
 use tierce_routing::{Backend, DiagnosticSubject, IpNet, PreflightGrade, RouteStatus, preflight};
 use tierce_routing_daemons::frr::withdraw_orphans;
 use tierce_routing_daemons::{DaemonSettings, FrrSettings, PreflightCheck, RoutingProtocol};
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::Instant;
 
 const FRR_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

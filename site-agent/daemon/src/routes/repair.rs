@@ -13,7 +13,7 @@ use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 use tierce_remedy::{Tierce, remedy};
 use tierce_routing::{Backend, Diagnostic, DiagnosticSubject, IpNet, PreflightGrade, RouteDrift};
 use tierce_routing_daemons::PreflightCheck;
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::frr::OrphanSweeper;

@@ -103,7 +103,7 @@ impl RepairTarget for AddressRepairTarget {
         };
         // Such an address is left in place, because the machine's own network may depend on it.
         if !released.is_empty()
-            && let Ok(Ok(permanent)) = tokio::task::spawn_blocking(permanent_addresses).await
+            && let Ok(Ok(permanent)) = tierce_sys::task::spawn_blocking(permanent_addresses).await
         {
             report.unrepaired_faults.extend(permanent.intersection(&released).map(|ip| {
                 Finding::site_fault(

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tierce_containment::{reset_connections_in_all_namespaces, reset_connections_of_address};
 use tierce_gate::{flush_conntrack_late, list_tracked_connections};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tierce_sys::task::spawn_blocking;
+use tokio::task::JoinHandle;
 
 #[derive(Default)]
 pub(super) struct ConnectionCleanupQueue {

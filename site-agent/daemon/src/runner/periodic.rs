@@ -254,10 +254,10 @@ impl RunnerTask {
         self.is_scanning_processes = true;
         let mut names = std::mem::take(&mut self.tickets_awaiting_process_scan);
         let (config, executor) = (self.options.config.clone(), self.executor.clone());
-        self.tasks.spawn_blocking(move || {
+        self.tasks.spawn(tierce_sys::task::run_blocking(move || {
             names.retain(|name| tag::needs_process_scan(executor.settings(), name));
             TaskResult::ProcessesScanned(processes::find_by_ticket(&config, &names))
-        });
+        }));
     }
 
     pub(super) fn send_scanned_groups_to_guard(

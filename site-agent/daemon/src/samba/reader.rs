@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use tierce_cluster::observation::samba::SambaPaths;
 use tierce_sys::process::ProgramRunner;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::report::SambaReport;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 use super::{SambaReadError, TdbRecords, compute_digests};
 

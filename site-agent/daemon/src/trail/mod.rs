@@ -14,9 +14,9 @@ use std::time::Duration;
 use tierce_api::control::{Caller, ChangeRecord, ControlOp};
 use tierce_cluster::trail::{Spool, anonymous_actor, new_record};
 use tierce_config::Config;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_trace::Redactor;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub(crate) use self::describe::{describe_request, is_recorded, requested_changes};

@@ -52,7 +52,7 @@ pub fn first_error(output: &str) -> Option<&str> {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    tierce_sys::task::spawn_blocking(work).await?
 }
 
 /// Replaces a file atomically and durably. It keeps its mode; a new file gets 0600.

@@ -8,8 +8,8 @@ use tierce_containment::Registry;
 use tierce_executor::{Executor, ManagedUnit, UnitError};
 use tierce_gate::{GateRepairer, IntentStore};
 use tierce_remedy::{Tierce, remedy};
+use tierce_sys::task::spawn_blocking;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 use crate::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use tierce_api::finding::Finding;
 use tierce_gate::{GateRepairer, IntentStore};
 use tierce_remedy::remedy;
+use tierce_sys::task::spawn_blocking;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 use crate::{ReconcileReport, RepairTarget};
 

@@ -318,12 +318,13 @@ impl Executor {
         #[expect(clippy::disallowed_methods, reason = "systemd needs the id of the live process")]
         let spawn = move || command.spawn();
         // A spawn waits until the child has read its program from disk.
-        let placeholder = tokio::task::spawn_blocking(spawn).await.map_err(io::Error::other)??;
+        let placeholder =
+            tierce_sys::task::spawn_blocking(spawn).await.map_err(io::Error::other)??;
         let pid = placeholder.id().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.0.systemd.move_process_to_new_scope(settings, id, pid).await?;
         // This file waits for the kernel's global lock on cgroups.
         let read = move || std::fs::read_to_string(format!("/proc/{pid}/cgroup"));
-        let cgroups = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??;
+        let cgroups = tierce_sys::task::spawn_blocking(read).await.map_err(io::Error::other)??;
         let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
         let scope = resolve_cgroup_path(Path::new(path))?;
         if !scope.path().starts_with(parent.path()) {

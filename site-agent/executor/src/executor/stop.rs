@@ -451,6 +451,7 @@ pub(super) async fn close_connections(
 ) -> Result<(), tierce_containment::Error> {
     let Some(cgroup) = member.cgroup.clone() else { return Ok(()) };
     let path = cgroup.path().to_owned();
-    let closed = tokio::task::spawn_blocking(move || cgroup.close_connections(drain_timeout)).await;
+    let closed =
+        tierce_sys::task::spawn_blocking(move || cgroup.close_connections(drain_timeout)).await;
     closed.map_err(|error| tierce_containment::Error::File(path, error.into()))?
 }

@@ -665,7 +665,10 @@ fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {
 
 /// Keeps file system calls off the thread that renews the lease.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match tierce_sys::task::spawn_blocking(work)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => std::future::pending().await, // the runtime is shutting down

@@ -91,9 +91,8 @@ impl NodeTask {
         } else {
             writer.write_started_at = Instant::now();
             let (store, cib) = (Arc::clone(&writer.store), self.node.cib().clone());
-            writer
-                .current_write
-                .spawn_blocking(move || store.write(&cib, VersionPolicy::AllowAny).map(drop));
+            let write = move || store.write(&cib, VersionPolicy::AllowAny).map(drop);
+            writer.current_write.spawn(tierce_sys::task::run_blocking(write));
         }
     }
 

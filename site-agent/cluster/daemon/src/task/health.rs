@@ -12,8 +12,9 @@ use tierce_coordinator::Role;
 use tierce_fencing::FailureKind;
 use tierce_remedy::remedy;
 use tierce_scheduler::history::StatusChange;
+use tierce_sys::task::spawn_blocking;
 use tierce_transport::link::LinkFault;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::protection::ProtectionCache;

@@ -17,7 +17,8 @@ use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{
     JobKind, Operation, PreparedCluster, Task as OperationTask, strip_instance_number,
 };
-use tokio::task::{AbortHandle, spawn_blocking};
+use tierce_sys::task::spawn_blocking;
+use tokio::task::AbortHandle;
 
 use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::actions;

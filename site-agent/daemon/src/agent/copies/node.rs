@@ -20,9 +20,9 @@ use tierce_cluster::findings::transient_attributes;
 use tierce_cluster::request::{GetChangedCib, GetState, UpdateStatus};
 use tierce_rpc::{CallError, Connection, Server};
 use tierce_scheduler::history::StatusChange;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::data::{CopyRole, DataOp, PromotionRank};
 use tokio::sync::{Notify, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::host::CopyHost;

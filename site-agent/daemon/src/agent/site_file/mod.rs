@@ -26,8 +26,9 @@ use tierce_config::{
 };
 use tierce_remedy::Tierce;
 use tierce_sys::fs::AtomicWrite;
+use tierce_sys::task::spawn_blocking;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::step::{FileVersions, Step};

@@ -18,9 +18,9 @@ use tierce_cluster::request::{
 };
 use tierce_cluster::view::FencingView;
 use tierce_config::Config;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::data::RejoinPolicy;
 use tierce_trace::ReportArchive;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{

@@ -33,8 +33,8 @@ use tierce_config::Config;
 use tierce_remedy::{Verb, remedy};
 use tierce_scheduler::{StopOperation, schedule};
 use tierce_sys::process::ProgramRunner;
+use tierce_sys::task::spawn_blocking;
 use tierce_trace::ReportArchive;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use local_node::StopDeadlines;

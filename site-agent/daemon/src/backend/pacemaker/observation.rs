@@ -14,7 +14,7 @@ use tierce_cluster::observation::operations::{
 use tierce_cluster::observation::tickets::online_nodes;
 use tierce_executor::record::ResourceRecord;
 use tierce_scheduler::{history, schedule};
-use tokio::task::spawn_blocking;
+use tierce_sys::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};

@@ -10,9 +10,9 @@ use tierce_link::pki::{AuthorityLocation, KeyList};
 use tierce_link::{Ca, Name, Tenant};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_sys::fs::rename_durably;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::command::Command;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{HandlerResult, RequestContext};

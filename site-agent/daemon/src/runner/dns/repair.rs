@@ -10,8 +10,9 @@ use std::task::Poll;
 
 use tierce_dns::{DnsError, DnsTerm, PreparedUpdate, Settings, query_served_records};
 use tierce_reconciler::{ReconcileReport, Repair, RepairSubject, RepairTarget};
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::time::HolderTime;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::state::{CheckKind, CheckOutcome, NameSpec};

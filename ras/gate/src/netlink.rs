@@ -142,6 +142,8 @@ pub enum NetlinkFamily {
     Netfilter,
     /// The protocol for links, addresses and routes (`NETLINK_ROUTE`).
     Route,
+    /// The protocol that lists sockets (`NETLINK_SOCK_DIAG`).
+    SockDiag,
 }
 
 /// A netlink socket of the current network namespace, with its buffers.
@@ -165,6 +167,7 @@ impl NetlinkSocket {
         let protocol = match family {
             NetlinkFamily::Netfilter => SockProtocol::NetlinkNetFilter,
             NetlinkFamily::Route => SockProtocol::NetlinkRoute,
+            NetlinkFamily::SockDiag => SockProtocol::NetlinkSockDiag,
         };
         let flags = SockFlag::SOCK_CLOEXEC;
         let fd = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;

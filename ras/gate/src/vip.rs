@@ -16,6 +16,8 @@ pub mod port;
 #[forbid(unsafe_code)]
 pub(crate) mod source_selection;
 #[forbid(unsafe_code)]
+mod static_routes;
+#[forbid(unsafe_code)]
 mod subnet_route;
 #[cfg(test)]
 mod test_namespace;
@@ -63,6 +65,7 @@ const IFA_F_DEPRECATED: u8 = 0x20;
 const IFA_F_PERMANENT: u8 = 0x80;
 const RT_SCOPE_LINK: u8 = 253;
 const ARPHRD_ETHER: u16 = 1;
+const IFF_LOOPBACK: u32 = 0x08;
 const IFF_RUNNING: u32 = 0x40;
 /// Skips duplicate address detection: the ticket determines the owner, and the address must work
 /// immediately.
@@ -102,6 +105,7 @@ pub struct Link {
     master: Option<port::MasterId>,
     arp: neighbours::ArpProperties,
     is_up: bool,
+    is_loopback: bool,
     has_ipv6: bool,
     forwards_ipv6: bool,
     promotes_secondaries: bool,
@@ -178,6 +182,7 @@ impl AssignedAddress {
 pub struct VipManager {
     route_socket: NetlinkSocket,
     packet_socket: Option<OwnedFd>,
+    address_listing: Option<static_routes::AddressListing>,
 }
 
 impl VipManager {
@@ -192,7 +197,7 @@ impl VipManager {
             NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let packet_socket = socket(AddressFamily::Packet, SockType::Raw, flags, None).ok();
-        Ok(Self { route_socket, packet_socket })
+        Ok(Self { route_socket, packet_socket, address_listing: None })
     }
 
     /// Looks an interface up by name.
@@ -240,6 +245,7 @@ impl VipManager {
                 master: port::parse_master(&message.body[16..]),
                 arp: neighbours::ArpProperties::parse(flags, &message.body[16..]),
                 is_up: flags & IFF_RUNNING != 0,
+                is_loopback: flags & IFF_LOOPBACK != 0,
                 has_ipv6: ipv6_flag(DEVCONF_DISABLE_IPV6) == Some(false),
                 forwards_ipv6: ipv6_flag(DEVCONF_FORWARDING) == Some(true),
                 promotes_secondaries: ipv4_flag(IPV4_DEVCONF_PROMOTE_SECONDARIES) == Some(true),
@@ -293,6 +299,7 @@ impl VipManager {
         prefix_len: u8,
         lifetime: Duration,
     ) -> Result<Option<LostSubnetRoute>, VipError> {
+        self.address_listing = None;
         let mut subnet_route = None;
         if let IpAddr::V6(ip) = address
             && link.has_ipv6
@@ -344,7 +351,8 @@ impl VipManager {
         self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
     }
 
-    /// Removes the address, but no other one of its subnet. Succeeds if it is already absent.
+    /// Removes the address, but no other one of its subnet, and no static route that works without
+    /// it. Succeeds if it is already absent.
     ///
     /// # Errors
     ///
@@ -358,7 +366,13 @@ impl VipManager {
         if address.is_ipv4() && prefix_len < 32 {
             self.promote_secondaries(link).map_err(errno_mapper("keep the other addresses"))?;
         }
-        match self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None) {
+        let routes = match address {
+            IpAddr::V4(_) => self.find_endangered_routes(link, address, prefix_len),
+            IpAddr::V6(_) => Vec::new(),
+        };
+        let result = self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None);
+        self.restore_static_routes(&routes);
+        match result {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
             // The link has no IPv6 at all, because of a small MTU or the kernel's `ipv6.disable`.
             Err(Errno::ENXIO | Errno::EOPNOTSUPP) if !link.supports_family_of(address) => Ok(()),
@@ -426,7 +440,7 @@ impl VipManager {
             // Only a subnet's primary IPv4 address brings its route. The service address is that
             // one whenever the host's own address comes later, as after a loss of carrier.
             let flags = match address {
-                IpAddr::V4(_) if link.mac.is_some() || prefix_len == 32 => 0,
+                IpAddr::V4(_) if !link.is_loopback || prefix_len == 32 => 0,
                 IpAddr::V6(_) if prefix_len == 128 => IFA_F_NODAD,
                 _ => IFA_F_NODAD | IFA_F_NOPREFIXROUTE,
             };

@@ -283,8 +283,8 @@ fn describe_failed_dad(ticket: &TicketConfig, assigned: &[AssignedAddress]) -> O
     Some(format!("{ip} is disabled as a duplicate (dadfailed); delete it, then add it with nodad"))
 }
 
-/// The kernel deletes an interface's IPv4 routes with its last IPv4 address. Returns a warning for
-/// each ticket whose address can be that one, or for which netlink gives no answer.
+/// The kernel deletes an interface's IPv4 routes when its last IPv4 address expires. Returns a
+/// warning for each ticket whose address can be that one, or for which netlink gives no answer.
 fn route_loss_warnings(
     tickets: &[TicketConfig],
     mut links: Option<&mut VipManager>,
@@ -306,16 +306,16 @@ fn route_loss_warnings(
                 }
                 Finding::site_fault(
                     format!(
-                        "{name} has no IPv4 address of its own, so it loses its routes when \
-                         {ticket} stops"
+                        "{name} has no IPv4 address of its own, so it loses its routes if the \
+                         agent fails while {ticket} runs"
                     ),
-                    remedy!("configure one permanently; 127.0.0.2/32 with scope host is enough"),
+                    remedy!("configure a permanent one; a /32 is enough"),
                 )
             }
             _ => Finding::site_fault(
                 format!(
-                    "netlink has failed, so it is unknown whether {name} keeps its routes when \
-                     {ticket} stops"
+                    "netlink has failed, so it is unknown whether {name} keeps its routes if the \
+                     address of {ticket} expires"
                 ),
                 remedy!("check that it has an address of its own: ip -4 address show {name}"),
             ),

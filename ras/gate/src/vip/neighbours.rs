@@ -15,7 +15,6 @@ use super::{AssignedAddress, Link, VipError, VipManager};
 use crate::netlink::find_attr;
 
 const IFLA_INFO_KIND: u16 = 1;
-const IFF_LOOPBACK: u32 = 0x08;
 const IFF_NOARP: u32 = 0x80;
 const STRICT_RP_FILTER: u32 = 1;
 
@@ -30,7 +29,8 @@ impl ArpProperties {
         let info = find_attr(link_attrs, IFLA_LINKINFO);
         let kind = info.and_then(|info| find_attr(info, IFLA_INFO_KIND));
         Self {
-            is_loopback_or_dummy: flags & IFF_LOOPBACK != 0 || matches!(kind, Some(b"dummy\0")),
+            is_loopback_or_dummy: flags & super::IFF_LOOPBACK != 0
+                || matches!(kind, Some(b"dummy\0")),
             is_enabled: flags & IFF_NOARP == 0,
         }
     }

@@ -32,15 +32,15 @@ pub(super) struct SubnetRoute {
 }
 
 impl VipManager {
-    /// Returns the route that the kernel has made for a permanent address on Ethernet. It uses a
-    /// lookup, because a dump of a router's tables would delay the takeover.
+    /// Returns the route that the kernel has made for a permanent address, except on `lo`. It uses
+    /// a lookup, because a dump of a router's tables would delay the takeover.
     pub(super) fn find_subnet_route(
         &mut self,
         link: Link,
         address: AssignedAddress,
     ) -> Option<SubnetRoute> {
         let IpAddr::V6(ip) = address.ip else { return None };
-        if !address.is_permanent || link.mac.is_none() {
+        if !address.is_permanent || link.is_loopback {
             return None;
         }
         let host_mask = u128::MAX.checked_shr(address.prefix_len.into())?;
@@ -101,8 +101,28 @@ impl VipManager {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::vip::test_namespace::{enter_namespace_with, run_ip};
+
+    #[test]
+    fn tunnel_keeps_the_route_of_an_adopted_address() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&[]);
+        run_ip("tuntap add t0 mode tun");
+        run_ip("link set t0 up");
+        run_ip("address add fd09::50/64 dev t0 nodad");
+        let (mut vip, lifetime) = (VipManager::open().unwrap(), Duration::from_secs(50));
+        let link = vip.find_link("t0").unwrap();
+        for (ip, len) in [("fd09::50", 128), ("10.9.0.50", 24)] {
+            vip.add_address(link, ip.parse().unwrap(), len, lifetime).unwrap();
+        }
+        assert_ne!(run_ip("-6 route show fd09::/64"), "");
+        assert_ne!(run_ip("route show 10.9.0.0/24"), "");
+    }
 
     #[test]
     fn only_a_lost_route_is_reported_with_its_remedy() {

@@ -15,6 +15,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::libc::{in_addr, in_pktinfo};
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrIn, getsockopt, sendmsg, sockopt};
 use socket2::{Domain, InterfaceIndexOrAddress, Protocol, Socket, Type};
+use tierce_gate::Gate;
 use tierce_gate::vip::addresses_expiring_within;
 use tokio::net::UdpSocket;
 
@@ -70,6 +71,11 @@ fn find_address_preferring(
     } else {
         let short_lived = addresses_expiring_within(MAX_SERVICE_ADDRESS_LIFETIME)
             .map_err(|error| interface_error(error.to_string()))?;
+        // A shut gate would drop the hellos. On a host without gates, the query can fail.
+        let gated =
+            Gate::read_status().ok().flatten().map(|gate| gate.addresses).unwrap_or_default();
+        let candidates =
+            candidates.filter(|net| gated.iter().all(|gate| gate.address != net.addr()));
         select_host_address(candidates, &short_lived, config.network_kind, current)
     };
     local.ok_or_else(|| match config.address {
@@ -226,7 +232,30 @@ fn parse_ip_header(packet: &[u8]) -> Option<IpHeader> {
 
 #[cfg(test)]
 mod tests {
+    use tierce_gate::IntentStore;
+    use tierce_rig::net::Namespace;
+
     use super::*;
+
+    #[test]
+    fn gated_address_is_no_source() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        let (namespace, dir) = (Namespace::new().unwrap(), tempfile::tempdir().unwrap());
+        let add = |address| namespace.run_ip(&["address", "add", address, "dev", "lo"]).unwrap();
+        add("10.0.0.100/24");
+        let gate = || {
+            Gate::install_with_intents(IntentStore::new(dir.path()))?
+                .guard_address([10, 0, 0, 100].into())
+        };
+        namespace.run_inside(gate).unwrap().unwrap();
+        let config = OspfConfig::new("lo", Ipv4Addr::new(10, 0, 0, 1));
+        let find = || namespace.run_inside(|| find_interface_address(&config)).unwrap();
+        assert_eq!(find().unwrap().addr(), Ipv4Addr::LOCALHOST);
+        add("10.0.0.1/24");
+        assert_eq!(find().unwrap().to_string(), "10.0.0.1/24");
+    }
 
     #[test]
     fn host_address_wins_over_earlier_service_address() {

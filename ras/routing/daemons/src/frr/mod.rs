@@ -442,6 +442,7 @@ impl FrrClient {
                 };
                 let database = self.show_json(arguments, deadline).await?;
                 assessments.push(assess_competing_stub_link(&database, prefix));
+                assessments.extend(assess_router_id(&database, prefix));
                 assessments.extend(prefix.addr().is_ipv6().then(|| {
                     PreflightAssessment::weak(
                         PreflightCheck::Version,
@@ -561,6 +562,17 @@ fn assess_ospf_graceful_restart(redistribution: &OspfRedistributionConfig) -> Pr
         PreflightCheck::GracefulRestart,
         "ospfd does not request graceful restart",
     )
+}
+
+/// Without a fixed id, FRR takes the highest address on `lo` at its start, so sites can share it.
+fn assess_router_id(database: &str, prefix: IpNet) -> Option<PreflightAssessment> {
+    (IpNet::from(show_json::parse_router_id(database)?) == prefix).then(|| {
+        PreflightAssessment::weak(
+            PreflightCheck::Configuration,
+            format!("ospfd has taken the service address {} as its router id", prefix.addr()),
+            "set `ospf router-id` in `router ospf`, then: vtysh -c 'clear ip ospf process'",
+        )
+    })
 }
 
 fn assess_competing_stub_link(database: &str, prefix: IpNet) -> PreflightAssessment {

@@ -54,6 +54,15 @@ pub fn parse_local_as(json: &str) -> Option<u64> {
     find_object(&value, &|family| family["as"].is_u64())?["as"].as_u64()
 }
 
+/// Expects the output of `show ip ospf database … json`.
+pub(super) fn parse_router_id(json: &str) -> Option<std::net::IpAddr> {
+    let value: Value = serde_json::from_str(json).ok()?;
+    find_object(&value, &|instance| instance["routerId"].is_string())?["routerId"]
+        .as_str()?
+        .parse()
+        .ok()
+}
+
 /// Returns true if a path starts at this router. Expects the output of `show bgp … PREFIX json`.
 pub fn has_sourced_path(json: &str) -> bool {
     let value: Value = serde_json::from_str(json).unwrap_or_default();

@@ -66,6 +66,21 @@ fn preflight_finds_an_address_in_an_ospf_area_and_graceful_restart_in_frr() {
 }
 
 #[test]
+fn preflight_finds_a_service_address_as_router_id_in_frr() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
+    let site = SiteDaemon::frr_ospf(&lab, "");
+    lab.run_at_site(async || {
+        site.start();
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+        wait_for_peer_up(&mut router, parse_prefix(SERVICE_V4)).await;
+        for (prefix, is_id) in [(SERVICE_V4, false), ("10.9.0.1/32", true)] {
+            let checks = router.preflight(parse_prefix(prefix), default_deadline()).await.unwrap();
+            assert_eq!(checks.iter().any(|check| check.message.contains("router id")), is_id);
+        }
+    });
+}
+
+#[test]
 fn preflight_finds_graceful_restart_in_gobgp() {
     let Some(lab) = Lab::new(&["/usr/bin/gobgpd"]) else { return };
     let options = "  [neighbors.graceful-restart.config]\n    enabled = true\n    \

@@ -11,11 +11,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::time::timeout_at;
 
-use crate::limits::{
-    CONFLICT_LISTEN_TIME, MAX_CONFLICT_HOLD_DOWN, MAX_PACKET_BYTES, MAX_SEARCHED_SOCKETS,
-};
+use crate::limits::{CONFLICT_LISTEN_TIME, MAX_CONFLICT_HOLD_DOWN, MAX_PACKET_BYTES};
 use crate::packet::{ControlPacket, DecodeError, SessionState};
-use crate::socket_table::{self, Transport};
+use crate::socket_table::find_udp_sockets;
 
 /// Reserves a session for a program that may only be restarting. The reservation lasts as long as
 /// the conflict did, up to a limit, so that the remains of our own last session cause little delay.
@@ -46,12 +44,10 @@ pub(crate) struct PeerObserver {
 impl PeerObserver {
     /// Returns `None` unless another program listens for BFD. Our own receivers are connected.
     pub(crate) fn open_if_needed(source: IpAddr, peer: SocketAddr) -> io::Result<Option<Self>> {
-        let has_listener =
-            socket_table::list_sockets(Transport::Udp).take(MAX_SEARCHED_SOCKETS).any(|socket| {
-                socket.local.port() == peer.port()
-                    && socket.remote.ip().is_unspecified()
-                    && (socket.local.ip().is_unspecified() || socket.local.ip() == source)
-            });
+        let has_listener = find_udp_sockets(peer.port()).iter().any(|socket| {
+            socket.remote.ip().is_unspecified()
+                && (socket.local.ip().is_unspecified() || socket.local.ip() == source)
+        });
         if !has_listener {
             return Ok(None);
         }

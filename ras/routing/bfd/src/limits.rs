@@ -38,6 +38,3 @@ pub const CONFLICT_LISTEN_TIME: Duration = Duration::from_secs(2);
 /// How long a session stays reserved for another program that has lost it. A restarted BIRD
 /// connects after 5 s.
 pub const MAX_CONFLICT_HOLD_DOWN: Duration = Duration::from_secs(30);
-
-/// Bounds the search for another BFD listener, which blocks the other sessions of its thread.
-pub const MAX_SEARCHED_SOCKETS: usize = 2000;

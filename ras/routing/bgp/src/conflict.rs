@@ -8,10 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Instant;
 
+use nix::net::if_::if_nametoindex;
 use tierce_bfd::driver::select_source;
-use tierce_bfd::socket_table::{self, Transport};
+use tierce_bfd::socket_table::find_tcp_connections;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -25,8 +25,8 @@ struct SearchRequest {
 }
 
 thread_local! {
-    /// The speaker's thread sends BFD to other routers. So it must neither read a busy server's
-    /// long table, nor start a thread for each attempt (decision 0092). The worker inherits the
+    /// The speaker's thread sends BFD to other routers. So it must neither search a busy server's
+    /// sockets, nor start a thread for each attempt (decision 0092). The worker inherits the
     /// network namespace of the thread that it serves.
     static SEARCH_QUEUE: mpsc::Sender<SearchRequest> = {
         let (queue, requests) = mpsc::channel();
@@ -43,11 +43,15 @@ thread_local! {
 
 /// Returns false if the answer is unknown, because a failover must not depend on this check.
 pub(crate) async fn is_session_in_use(config: Arc<SpeakerConfig>) -> bool {
-    // Addresses do not identify a session on loopback, or with a link-local router.
-    if config.peer.ip().is_loopback() || config.peer_interface.is_some() {
+    // Addresses do not identify a session on loopback.
+    if config.peer.ip().is_loopback() {
         return false;
     }
-    let peer = config.peer;
+    let mut peer = config.peer;
+    if let (SocketAddr::V6(peer), Some(name)) = (&mut peer, &config.peer_interface) {
+        let Ok(index) = if_nametoindex(name.as_str()) else { return false };
+        peer.set_scope_id(index);
+    }
     let Ok(source) = select_source(config.local_addr, peer) else { return false };
     let (response_tx, response) = oneshot::channel();
     let _ = SEARCH_QUEUE.with(|queue| queue.send(SearchRequest { source, peer, response_tx }));
@@ -55,20 +59,20 @@ pub(crate) async fn is_session_in_use(config: Arc<SpeakerConfig>) -> bool {
 }
 
 fn has_foreign_connection(source: IpAddr, peer: SocketAddr) -> bool {
-    let deadline = Instant::now() + CONFLICT_SEARCH_TIMEOUT;
-    socket_table::list_sockets(Transport::Tcp).take_while(|_| Instant::now() < deadline).any(
-        |socket| {
-            socket.is_established
-                && (socket.local.ip(), socket.remote.ip()) == (source, peer.ip())
-                && [socket.local.port(), socket.remote.port()].contains(&peer.port())
-                && socket.inode != 0
-                && !is_own_socket(socket.inode)
-        },
-    )
+    let scope_id = match peer {
+        SocketAddr::V6(peer) => peer.scope_id(),
+        SocketAddr::V4(_) => 0,
+    };
+    find_tcp_connections(peer.port()).iter().any(|socket| {
+        (socket.local.ip(), socket.remote.ip()) == (source, peer.ip())
+            && (scope_id == 0 || socket.interface_index == scope_id)
+            && socket.inode != 0
+            && !is_own_socket(socket.inode)
+    })
 }
 
 /// During a reload, the replaced speaker can still have the session. Its successor must not wait.
-fn is_own_socket(inode: u64) -> bool {
+fn is_own_socket(inode: u32) -> bool {
     let name = PathBuf::from(format!("socket:[{inode}]"));
     let mut descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == name))

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -28,6 +29,9 @@ const BLOCK_CONTENT: &str = "\
 [Unit]
 ConditionPathExists=!/
 ";
+
+/// systemd has not answered the last check of a unit that may be unsafe. A helper has one unit.
+static IS_VERDICT_UNKNOWN: AtomicBool = AtomicBool::new(false);
 
 fn drop_in_path(root: &str, unit: &ServiceUnit, file: &str) -> Result<PathBuf> {
     ensure!(!unit.name.contains('/'), "{} is not the name of a unit", unit.name);
@@ -57,7 +61,12 @@ pub(super) fn install_runtime_settings(unit: &ServiceUnit, content: &str) -> Res
     Ok(())
 }
 
-pub(super) fn is_blocked(unit: &ServiceUnit) -> Result<bool> {
+/// Returns false if the unit may start a writable server.
+pub(super) fn is_safe_to_start(unit: &ServiceUnit) -> Result<bool> {
+    Ok(!IS_VERDICT_UNKNOWN.load(Ordering::Relaxed) && !is_blocked(unit)?)
+}
+
+fn is_blocked(unit: &ServiceUnit) -> Result<bool> {
     Ok(drop_in_path(RUNTIME_UNIT_DIR, unit, BLOCK_FILE)?.exists())
 }
 
@@ -70,8 +79,9 @@ pub(super) fn reconcile_boot(unit: &ServiceUnit, is_config_safe: bool) -> Result
     if matches!(written, Ok(true)) {
         request_daemon_reload();
     }
-    let properties = (!is_config_safe).then(|| show_start(unit));
-    let is_safe = match properties.transpose() {
+    let properties = (!is_config_safe).then(|| show_start(unit)).transpose();
+    IS_VERDICT_UNKNOWN.store(properties.is_err(), Ordering::Relaxed);
+    let is_safe = match properties {
         Ok(properties) => properties.is_none_or(|text| applies_standby_start(&text, start)),
         // A busy systemd changes nothing, and the next call asks again.
         Err(_) => !is_blocked(unit)?,

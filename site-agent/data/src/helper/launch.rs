@@ -94,7 +94,7 @@ impl Helper {
             return Ok(false);
         };
         let show = |property| systemctl(&["show", "--value", "-p", property, "--", &unit.name]);
-        if show("LoadState")? != "loaded" || drop_ins::is_blocked(unit)? {
+        if show("LoadState")? != "loaded" || !drop_ins::is_safe_to_start(unit)? {
             return Ok(false);
         }
         let has_job_ended = || Ok(show("Job")?.is_empty());

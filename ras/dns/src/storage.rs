@@ -5,15 +5,23 @@
 //! and is a single compare-and-set, so it cannot undo another write however late it arrives. A
 //! writer that loses the race against it reads again and retries.
 //!
-//! A move must not run this test: BIND would then notify its secondaries of the move 5 s late.
+//! After this test, BIND notifies its secondaries of the next change only after [`NOTIFY_DELAY`].
 
+use std::time::Duration;
+
+use hickory_proto::rr::RecordType;
 use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::{CompareAndSwapOutcome, FenceRecord, Nonce};
-use crate::settings::Settings;
-use crate::transport::ExchangeError;
+use crate::message::send_query;
+use crate::pool::TrafficClass;
+use crate::settings::{Primary, Settings};
+use crate::transport::{DnsConnection, ExchangeError};
 use crate::update::ZoneUpdater;
+
+/// The default of BIND's `notify-delay`.
+pub const NOTIFY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StorageTestOutcome {
@@ -72,6 +80,20 @@ pub async fn test_storage(
         CompareAndSwapOutcome::RaceLost => Err(DnsError::Contended { attempts: 1 }),
         CompareAndSwapOutcome::ResponseLost => Err(DnsError::OutcomeUnknown { server }),
     }
+}
+
+/// Returns false only at Route 53, or if the zone has one name server and `settings` name no other.
+pub async fn may_have_secondaries(settings: &Settings, deadline: Instant) -> bool {
+    let Primary::Server(server) = &settings.primary else { return false };
+    let count_name_servers = async {
+        let (key, zone) = (server.tsig_key.clone(), settings.zone.clone());
+        let connect =
+            DnsConnection::connect(server.address, key, TrafficClass::Check, zone, deadline);
+        let mut connection = connect.await.ok()?;
+        let response = send_query(&mut connection, &settings.zone, RecordType::NS, deadline).await;
+        Some(response.ok()?.answers.len())
+    };
+    !settings.verify_servers.is_empty() || count_name_servers.await != Some(1)
 }
 
 fn is_unconfirmed(swap: &Result<CompareAndSwapOutcome, DnsError>) -> bool {

@@ -8,6 +8,7 @@ use tierce_dns::{DnsError, format_client_delay};
 use tierce_executor::unit_names::normalize_unit_name;
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_routing::AnnounceError;
+use tierce_routing_daemons::RoutingProtocol;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition};
 use tierce_ticket::ids::{AttributeName, TicketName};
@@ -17,8 +18,11 @@ use tierce_ticket::timing::Profile;
 use crate::check::{ConfigChecker, DiagnosticLevel};
 use crate::error_context::closest_match;
 use crate::speakers::{RouteConfigError, USE_ROUTING_DAEMON_HINT};
-use crate::types::{BgpConfig, BgpPeerConfig, Config, DnsConfig, RouteConfig, TicketConfig};
+use crate::types::{
+    AddressConfig, BgpConfig, BgpPeerConfig, Config, DnsConfig, RouteConfig, TicketConfig,
+};
 use crate::value_syntax::resource_agent_syntax_error;
+use crate::values::RoutingDaemon;
 use crate::values::{GateMode, Manager};
 
 impl ConfigChecker {
@@ -524,6 +528,34 @@ impl ConfigChecker {
         }
     }
 
+    /// FRR 10 ignores an address with the flag `noprefixroute`, which these need.
+    fn check_frr_redistribution(
+        &mut self,
+        route: &RouteConfig,
+        addresses: &[AddressConfig],
+        location: &str,
+    ) {
+        let RouteConfig::Router(router) = route else { return };
+        let prefix = route.prefix();
+        let lacks_prefix_route = |address: &&AddressConfig| {
+            address.prefix_len.is_some_and(|len| len < prefix.max_prefix_len())
+                && address
+                    .interface
+                    .as_ref()
+                    .is_some_and(|name| name == "lo" || address.ip.is_ipv6())
+        };
+        let mut inside = addresses.iter().filter(|address| prefix.contains(&address.ip));
+        if (router.daemon, router.speaks) == (RoutingDaemon::Frr, RoutingProtocol::Ospf)
+            && let Some(address) = inside.find(lacks_prefix_route)
+        {
+            self.report_error(
+                &format!("{location}, router"),
+                format!("FRR would not redistribute {} with a subnet into OSPF", address.ip),
+                "remove the address's prefix, and announce it as a /32 or /128",
+            );
+        }
+    }
+
     fn check_acquire_handlers_and_endpoints(
         &mut self,
         ticket: &TicketConfig,
@@ -572,6 +604,7 @@ impl ConfigChecker {
         }
         for route in ticket.routes() {
             self.check_route(&route, has_gate, location);
+            self.check_frr_redistribution(&route, &ticket.addresses, location);
         }
     }
 
@@ -582,5 +615,27 @@ impl ConfigChecker {
              {USE_ROUTING_DAEMON_HINT}"
         );
         self.report_error(location, error.to_string(), hint);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use crate::{Config, VALID_TOML};
+
+    #[test]
+    fn frr_gets_no_subnet_that_it_would_not_redistribute() {
+        let is_valid = |ip: &str, len: u8, interface: &str| {
+            let text = format!(
+                "{VALID_TOML}[[ticket]]\nname = 'routed'\n\
+                 address = {{ ip = '{ip}1', prefix = {len}, interface = '{interface}' }}\n\
+                 router = {{ daemon = 'frr', speaks = 'ospf', prefix = '{ip}0/{len}' }}\n"
+            );
+            Config::parse(&text, Path::new("x")).is_ok()
+        };
+        assert!(is_valid("198.51.100.", 24, "eth1"));
+        assert!(!is_valid("198.51.100.", 24, "lo"));
+        assert!(!is_valid("2001:db8:7::", 64, "eth1"));
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use tierce_config::TicketConfig;
+use tierce_config::{RouteConfig, TicketConfig};
 use tierce_ticket::endpoints::Endpoint;
 use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
 use tierce_ticket::registry::{FreeReason, Ownership, Registry, Ticket};
@@ -15,11 +15,13 @@ use tierce_ticket::registry::{FreeReason, Ownership, Registry, Ticket};
 /// The name of the ticket that each address belongs to at this site.
 pub(crate) type AddressOwners = BTreeMap<IpAddr, String>;
 
-/// The differences between the addresses that this site reports and its file, by ticket name.
+/// The differences between the endpoints that this site reports and its file, by ticket name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClaimOverrides {
     /// A reload is about to open these addresses, or has not closed them yet.
     pub(crate) reserved: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// A running ticket still announces these routes from before a reload.
+    pub(crate) routes_in_force: BTreeMap<String, Vec<RouteConfig>>,
     /// These tickets were refused. They claim nothing, so that the rival's agent can restart.
     pub(crate) withdrawn: BTreeSet<String>,
     /// The ledger does not show these withdrawals yet. They cannot be cancelled, because their

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use tierce_api::control::CopyFacts;
-use tierce_ticket::data::{DataOp, Maintenance, ReplicationState};
+use tierce_ticket::data::{CopyRole, DataOp, Maintenance, ReplicationState};
 use tierce_ticket::entry::{EntryPayload, Op};
 use tierce_ticket::holder::Holder;
-use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
+use tierce_ticket::ids::{CopyName, LogIndex, MemberName, TicketId};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::Ownership;
 use tierce_ticket::time::ClockReadings;
@@ -51,6 +51,18 @@ fn replay_maintenance(member: &Member, id: TicketId, data: &mut ReplicationState
             data.copies.entry(copy.clone()).or_default().maintenance = state;
         }
     }
+}
+
+/// A standby must report twice after `before`, because its first report may have been under way.
+pub(crate) fn is_standby_report_stale(
+    before: &ReplicationState,
+    now: &ReplicationState,
+    copy: &CopyName,
+) -> bool {
+    now.copies.get(copy).is_some_and(|record| {
+        record.report.role == CopyRole::Standby
+            && record.revision.wrapping_sub(before.copy_revision(copy)) < 2
+    })
 }
 
 fn copy_facts_for_ticket(

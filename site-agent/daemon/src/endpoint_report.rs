@@ -98,7 +98,9 @@ fn build_report(
     let mut endpoints =
         if is_withdrawn { Vec::new() } else { address_endpoints(ticket, overrides) };
     let max_len = endpoints.len() + MAX_REPORTED_NAMES;
-    for route in ticket.routes() {
+    let routes_in_force = overrides.routes_in_force.get(&ticket.name).cloned();
+    let has_pending_routes = routes_in_force.as_ref().is_some_and(|old| *old != ticket.routes());
+    for route in routes_in_force.unwrap_or_else(|| ticket.routes()) {
         let (paths, is_announced_on_standby) = match &route {
             RouteConfig::Bgp(bgp) => {
                 let path = |peer: &BgpPeerConfig| BgpPath {
@@ -129,6 +131,7 @@ fn build_report(
     let manages_endpoint = |agent: &str| ENDPOINT_AGENT_PATTERNS.iter().any(|p| agent.contains(p));
     let is_partial = is_clustered
         || is_withdrawn
+        || has_pending_routes
         || endpoints.len() > max_len
         || ticket.resources.iter().any(|resource| manages_endpoint(&resource.agent));
     endpoints.truncate(max_len);
@@ -269,9 +272,12 @@ pub struct RemotePrefixes(BTreeMap<MemberName, BTreeSet<IpNet>>);
 
 impl RemotePrefixes {
     fn new(ticket: &Ticket, sites: &[MemberName], site: &MemberName) -> Self {
+        let candidates = ticket.ranked_sites(sites);
         let routes = sites.iter().filter(|other| *other != site).filter_map(|other| {
             let routes = EndpointsByKind::new(ticket.endpoint_report(other)?).routes;
-            (!routes.is_empty()).then(|| (other.clone(), routes))
+            let may_serve =
+                candidates.contains(&other) || ticket.holder().is_some_and(|g| g.site == other);
+            (may_serve || !routes.is_empty()).then(|| (other.clone(), routes))
         });
         Self(routes.collect())
     }
@@ -283,15 +289,61 @@ impl RemotePrefixes {
         remote.map(|(ticket, remote)| (ticket.name.to_string(), remote)).collect()
     }
 
-    /// Returns a route that loses to `prefix` by longest match, whatever the metrics are. Each site
-    /// counts, because it may become the holder before this site hears of that.
-    pub(crate) fn find_less_specific(&self, prefix: IpNet) -> Option<(&MemberName, IpNet)> {
-        self.0.iter().find_map(|(site, routes)| {
-            let covering = routes.iter().copied().filter(|route| route.contains(&prefix));
-            let best = covering.max_by_key(IpNet::prefix_len)?;
-            (best.prefix_len() < prefix.prefix_len()).then_some((site, best))
-        })
+    /// Returns a site that may lose its clients to `prefix` by longest match, whatever the metrics
+    /// are. Each site counts, because it may become the holder before this site hears of that.
+    pub(crate) fn find_outmatched_site(&self, prefix: IpNet) -> Option<&MemberName> {
+        self.0.iter().find(|(_, routes)| is_outmatched(routes, prefix)).map(|(site, _)| site)
     }
+}
+
+/// A site without any such route may have a wider one in its CIB, or rely on its subnet.
+fn is_outmatched(routes: &BTreeSet<IpNet>, prefix: IpNet) -> bool {
+    !routes.iter().any(|route| prefix.contains(route))
+}
+
+/// Returns false if the ledger shows that the ticket's names get equal addresses at both sites.
+pub(crate) fn may_change_names(ticket: &Ticket, sites: [&MemberName; 2]) -> bool {
+    let [from, to] = sites.map(|site| {
+        ticket.endpoint_report(site).map(|report| EndpointsByKind::new(report).name_targets)
+    });
+    from.is_none() || from != to
+}
+
+/// Returns the routes that `site` is set to announce without the ticket.
+fn standby_prefixes(ticket: &Ticket, site: &MemberName) -> impl Iterator<Item = IpNet> {
+    let endpoints = ticket.endpoint_report(site).into_iter().flat_map(|report| &report.endpoints);
+    endpoints.filter_map(|endpoint| match *endpoint {
+        Endpoint::Route { network, prefix_len, is_announced_on_standby: true, .. } => {
+            IpNet::new(network, prefix_len).ok()
+        }
+        _ => None,
+    })
+}
+
+/// Explains why the holder must not load `new`: a standby route would attract its clients until
+/// that standby reads the ledger.
+pub(crate) fn find_outmatching_standby(registry: &Registry, new: &Config) -> Option<String> {
+    let sites = registry.voting_site_names();
+    registry.tickets().find_map(|ticket| {
+        let holder = ticket.holder().filter(|grant| grant.site.as_str() == new.site)?.site;
+        let before = EndpointsByKind::new(ticket.endpoint_report(holder)?).routes;
+        let routes = new.ticket(ticket.name.as_str())?.routes();
+        let after: BTreeSet<IpNet> = routes.iter().map(RouteConfig::prefix).collect();
+        // A retired prefix has no clients to attract.
+        let becomes_outmatched = |prefix: &IpNet| {
+            !is_outmatched(&before, *prefix)
+                && is_outmatched(&after, *prefix)
+                && after.iter().any(|route| route.contains(prefix))
+        };
+        sites.iter().filter(|site| *site != holder).find_map(|site| {
+            let prefix = standby_prefixes(ticket, site).find(becomes_outmatched)?;
+            Some(format!(
+                "the standby route {prefix} at {site} would attract the clients of {}; widen the \
+                 prefix there first, or restart this agent if {site} is down",
+                ticket.name
+            ))
+        })
+    })
 }
 
 pub(crate) fn withheld_standby_route_warning(
@@ -302,18 +354,12 @@ pub(crate) fn withheld_standby_route_warning(
     let mut standbys =
         sites.iter().filter(|site| ticket.holder().is_none_or(|grant| grant.site != *site));
     let text = standbys.find_map(|site| {
-        ticket.endpoint_report(site)?.endpoints.iter().find_map(|endpoint| {
-            let Endpoint::Route { network, prefix_len, is_announced_on_standby: true, .. } =
-                *endpoint
-            else {
-                return None;
-            };
-            let prefix = IpNet::new(network, prefix_len).ok()?;
-            let remote = RemotePrefixes::new(ticket, sites, site);
-            let (other, wider) = remote.find_less_specific(prefix)?;
+        let remote = RemotePrefixes::new(ticket, sites, site);
+        standby_prefixes(ticket, site).find_map(|prefix| {
+            let other = remote.find_outmatched_site(prefix)?;
             Some(format!(
                 "{site} withholds the standby route of {name}: {prefix} would attract clients \
-                 from {wider} at {other}"
+                 from {other}, whose file lacks that prefix"
             ))
         })
     })?;
@@ -420,13 +466,13 @@ mod tests {
         let wins = |own: &str, other: &[&str]| {
             let routes = other.iter().map(|prefix| prefix.parse().unwrap()).collect();
             let remote = RemotePrefixes(BTreeMap::from([("paris".parse().unwrap(), routes)]));
-            remote.find_less_specific(own.parse().unwrap()).is_some()
+            remote.find_outmatched_site(own.parse().unwrap()).is_some()
         };
         let (host, subnet) = ("192.0.2.10/32", "192.0.2.0/24");
         assert!(wins(host, &[subnet]));
         assert!(!wins(subnet, &[host]));
         assert!(!wins(host, &[subnet, host]));
-        assert!(!wins(host, &["198.51.100.0/24", "::/0"]));
+        assert!(wins(host, &["198.51.100.0/24", "::/0"]) && wins(host, &[]));
     }
 
     #[test]

@@ -152,7 +152,9 @@ pub const SHUTDOWN_PREPARATION_TIMEOUT: Duration = Duration::from_mins(1);
 /// A shutdown does not prepare a store that needs longer to answer.
 pub const SHUTDOWN_OBSERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The preparation of a move waits this long for new reports from the target's standbys.
-pub const SUCCESSOR_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const SUCCESSOR_REPORT_TIMEOUT: Duration = Duration::from_secs(6);
+/// A target's driver reports an obstacle if its checks for a move take longer.
+pub const PROMOTION_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the
 /// last writes. Must be less than `SHUTDOWN_RELEASE_GRACE`.
 pub const LAST_WRITES_REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);

@@ -73,14 +73,14 @@ pub(crate) fn find_protection_regression(
     in_file.or_else(|| planned.newly_unprotected_finding(current).filter(|_| keeps_inventory))
 }
 
-/// An active ticket keeps its OSPF speaker while that has an adjacency. Another ticket with new
-/// settings would start a second speaker on the interface, and the two would compete for it.
+/// A ticket keeps its OSPF speaker if it is starting, has an adjacency, or cannot be updated.
+/// Another ticket with new settings would start a competing speaker on the interface.
 pub(crate) fn reject_second_ospf_speaker(
     tickets: &[TicketConfig],
     runs: &BTreeMap<String, LocalTicketStatus>,
 ) -> Result<(), ReloadError> {
-    for (name, run) in runs.iter().filter(|(_, run)| run.is_active()) {
-        for (route, view) in run.route_settings.iter().zip(&run.routes) {
+    for (name, run) in runs.iter().filter(|(name, _)| tickets.iter().any(|t| t.name == **name)) {
+        for route in &run.route_settings {
             let RouteConfig::Ospf(current) = route else { continue };
             // The file's tables for one interface are equal, so one of them stands for all.
             let sharing = tickets.iter().filter(|other| other.name != *name).find_map(|other| {
@@ -88,13 +88,12 @@ pub(crate) fn reject_second_ospf_speaker(
                 (ospf.interface == current.interface).then_some((&other.name, ospf))
             });
             if let Some((other, ospf)) = sharing
-                && view.peers.iter().any(|peer| peer.up)
                 && RouteConfig::Ospf(ospf.clone()).speaker_sharing_key()
                     != route.speaker_sharing_key()
             {
                 return Err(ReloadError::UnsupportedChanges(vec![format!(
-                    "{other} cannot get a new [ticket.ospf] on {} while {name} runs with the old \
-                     one; move {name} to another site, then reload",
+                    "{other} cannot get a new [ticket.ospf] on {} while {name} has the old one; \
+                     move both to another site if they serve clients, then restart the agent",
                     current.interface
                 )]));
             }
@@ -191,13 +190,10 @@ fn reject_regression(
 
 #[cfg(test)]
 mod tests {
-    use tierce_api::control::{RoutePeer, RouteView};
-
     use super::*;
-    use crate::runner::RunPhase::{Running, Stopped};
 
     #[test]
-    fn reload_starts_no_second_ospf_speaker_beside_a_working_one() {
+    fn reload_starts_no_second_ospf_speaker_on_an_interface() {
         let ticket = |name: &str, interface: &str, tag: u32| -> TicketConfig {
             let text = format!(
                 "name = '{name}'\n[ospf]\ninterface = '{interface}'\ntag = {tag}\n\
@@ -205,18 +201,15 @@ mod tests {
             );
             toml::from_str(&text).unwrap()
         };
-        let accepts = |new, phase, up| {
-            let peers = vec![RoutePeer { up, ..RoutePeer::default() }];
-            let routes = vec![RouteView { peers, ..RouteView::default() }];
+        let accepts = |new: &[TicketConfig]| {
             let route_settings = ticket("web", "eth1", 1).routes();
-            let run = LocalTicketStatus { phase, routes, route_settings, ..Default::default() };
-            reject_second_ospf_speaker(&[new], &BTreeMap::from([("web".to_owned(), run)])).is_ok()
+            let run = LocalTicketStatus { route_settings, ..Default::default() };
+            reject_second_ospf_speaker(new, &BTreeMap::from([("web".to_owned(), run)])).is_ok()
         };
-        assert!(!accepts(ticket("mail", "eth1", 2), Running, true));
-        assert!(accepts(ticket("mail", "eth1", 2), Running, false));
-        assert!(accepts(ticket("mail", "eth1", 2), Stopped, true));
-        assert!(accepts(ticket("mail", "eth1", 1), Running, true));
-        assert!(accepts(ticket("mail", "eth2", 2), Running, true));
-        assert!(accepts(ticket("web", "eth1", 2), Running, true));
+        assert!(!accepts(&[ticket("web", "eth1", 2), ticket("mail", "eth1", 2)]));
+        assert!(accepts(&[ticket("web", "eth1", 1), ticket("mail", "eth1", 1)]));
+        assert!(accepts(&[ticket("web", "eth1", 1), ticket("mail", "eth2", 2)]));
+        assert!(accepts(&[ticket("web", "eth1", 2)]));
+        assert!(accepts(&[ticket("mail", "eth1", 2)]));
     }
 }

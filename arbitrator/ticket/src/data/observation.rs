@@ -49,6 +49,8 @@ crate::keywords! {
         Promotion = "promotion",
         /// This standby may lack a failover slot. A planned move waits for that, or is refused.
         UnsyncedSlot = "unsynced-slot",
+        /// A demotion would keep clients waiting for long. A planned move waits, or is refused.
+        Demotion = "demotion",
     }
 }
 

@@ -175,10 +175,20 @@ impl Agent {
         result.map_err(ReloadError::AddressNotClaimed)
     }
 
+    /// Keeps the announced routes in the ledger until a reload has replaced them, because the
+    /// standbys compare their own routes with those.
+    pub(super) fn reserve_routes_in_force(&self, runs: &BTreeMap<String, LocalTicketStatus>) {
+        let active = runs.iter().filter(|(_, run)| run.is_active());
+        let routes = active.map(|(name, run)| (name.clone(), run.route_settings.clone()));
+        self.shared.state().claim_overrides.routes_in_force.extend(routes);
+    }
+
     /// Ends the reservations of the tickets that no longer run with settings from before a reload.
-    pub(super) fn release_closed_addresses(&self) {
+    pub(super) fn release_closed_endpoints(&self) {
         let pending = &self.tickets_with_old_settings;
-        self.shared.state().claim_overrides.reserved.retain(|name, _| pending.contains(name));
+        let overrides = &mut self.shared.state().claim_overrides;
+        overrides.reserved.retain(|name, _| pending.contains(name));
+        overrides.routes_in_force.retain(|name, _| pending.contains(name));
         self.shared.health_changed.notify_one();
     }
 }

@@ -32,7 +32,7 @@ use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
 use crate::duplicates::reject_new_duplicates;
-use crate::endpoint_report::find_address_conflicts;
+use crate::endpoint_report::{find_address_conflicts, find_outmatching_standby};
 use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::reload::{find_protection_regression, note_reload, reject_second_ospf_speaker};
@@ -148,7 +148,7 @@ impl Agent {
         self.claim_snapshot = None;
         self.tickets_with_addresses =
             super::addresses::tickets_with_addresses(&self.shared.config());
-        self.release_closed_addresses();
+        self.release_closed_endpoints();
         crate::trail::record_reload(&self.shared, old, record);
         result
     }
@@ -190,6 +190,7 @@ impl Agent {
             return Err(ReloadError::RunningTicketRemoved(name.clone()));
         }
         reject_second_ospf_speaker(&new.tickets, &runs)?;
+        self.reserve_routes_in_force(&runs);
         for (resource, name) in old.resources_moved_between_tickets(&new) {
             let ticket = name.parse().ok();
             let may_run = self.shared.member.inspect(move |member, _| {
@@ -207,7 +208,7 @@ impl Agent {
         if let Some(name) = self.shared.find_held_ticket_with_changed_lending(&old, &new).await {
             return Err(ReloadError::LendingChanged(name));
         }
-        reject_new_address_conflict(&self.shared, new.clone()).await?;
+        reject_new_endpoint_conflict(&self.shared, new.clone()).await?;
         self.reject_unsafe_freeze_changes(&new, &runs).await?;
         let regression = |t: &TicketConfig| {
             let run = runs.get(&t.name).map(|run| (&run.protection_assessment, run.is_active()));
@@ -319,7 +320,7 @@ impl Agent {
                 tracing::warn!("cannot save the active configuration: {e}");
             }
             self.tickets_with_old_settings = pending;
-            self.release_closed_addresses();
+            self.release_closed_endpoints();
         }
     }
 
@@ -339,18 +340,21 @@ impl Agent {
 }
 
 /// Ignores the conflicts that exist already, so that a reload can resolve them one by one.
-async fn reject_new_address_conflict(
+async fn reject_new_endpoint_conflict(
     shared: &AgentContext,
     new: Config,
 ) -> Result<(), ReloadError> {
     let old = shared.config();
     let conflict = shared.member.inspect(move |member, _| {
         let registry = member.registry()?;
+        if let Some(reason) = find_outmatching_standby(registry, &new) {
+            return Some(ReloadError::UnsupportedChanges(vec![reason]));
+        }
         let known = find_address_conflicts(registry, &old);
-        find_address_conflicts(registry, &new).into_iter().find(|finding| !known.contains(finding))
+        let mut conflicts = find_address_conflicts(registry, &new).into_iter();
+        conflicts.find(|finding| !known.contains(finding)).map(ReloadError::AddressConflict)
     });
-    let conflict = conflict.await.ok_or(ReloadError::MemberBusy)?;
-    conflict.map_or(Ok(()), |finding| Err(ReloadError::AddressConflict(finding)))
+    conflict.await.ok_or(ReloadError::MemberBusy)?.map_or(Ok(()), Err)
 }
 
 fn describe_ticket_changes(old: &Config, new: &Config, pending: &[String]) -> Vec<String> {

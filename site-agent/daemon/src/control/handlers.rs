@@ -6,6 +6,7 @@ mod credentials;
 pub(super) mod data;
 mod handover;
 mod measure;
+mod names;
 mod protection;
 mod remove_member;
 mod retire_node;
@@ -108,7 +109,9 @@ impl Handler for RequestContext<'_> {
             ControlOp::Move { name: ticket, to, note, wait_ms } => {
                 let (ticket, to) = (parse_name(&ticket)?, parse_name(&to)?);
                 self.reject_blocked_handover(&ticket, Some(&to), wait_ms).await?;
-                self.prepare_move(&ticket, &to, wait_ms).await?;
+                let notify_at = Box::pin(self.test_name_servers(&ticket, &to, wait_ms)).await?;
+                Box::pin(self.prepare_move(&ticket, &to, wait_ms)).await?;
+                self.wait_for_notify_delay(notify_at).await;
                 let success = self.move_ticket(ticket.clone(), to, note, wait_ms).await?;
                 self.wait_for_former_primary(&ticket, wait_ms).await;
                 Ok(success)

@@ -111,7 +111,7 @@ impl RouteAnnouncers {
     /// A standby route only saves time, so it is withheld if it could lead clients to a shut gate.
     fn advertisement_without_ticket(&self, ticket: &str, route: &RouteConfig) -> Advertisement {
         let is_safe = self.remote_prefixes.as_ref().is_some_and(|by_ticket| {
-            by_ticket.get(ticket).and_then(|r| r.find_less_specific(route.prefix())).is_none()
+            by_ticket.get(ticket).and_then(|r| r.find_outmatched_site(route.prefix())).is_none()
         });
         match route {
             RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) && is_safe => {

@@ -318,7 +318,7 @@ impl AgentSnapshot {
     ) -> Vec<Finding> {
         let warnings =
             self.current_copy_report(data, copy).into_iter().flat_map(|report| &report.warnings);
-        let findings = warnings.map(|(kind, warning)| {
+        let findings = warnings.filter_map(|(kind, warning)| {
             let next = match kind {
                 WarningKind::Archive => remedy!("repair the archive; the server's log says why"),
                 WarningKind::Slot => remedy!("check that slot and its consumer at {copy}"),
@@ -327,9 +327,11 @@ impl AgentSnapshot {
                 }
                 WarningKind::PendingRestart => Tierce::DataRestart(&ticket.name).into(),
                 WarningKind::Promotion | WarningKind::Other => repair_remedy(copy),
+                // A batch job is no fault, and only a move must know of it.
+                WarningKind::Demotion => return None,
             };
             let text = format!("the copy of {} at {copy}: {warning}", ticket.name);
-            ticket_finding(ticket, Severity::Degraded, Cause::Site, text, next)
+            Some(ticket_finding(ticket, Severity::Degraded, Cause::Site, text, next))
         });
         findings.collect()
     }
@@ -384,11 +386,12 @@ impl AgentSnapshot {
         Some(ticket_finding(ticket, Severity::Degraded, Cause::StandbyUnfit, text, next))
     }
 
-    /// Returns the warnings about what a move could leave behind: unarchived log, or slots.
+    /// Returns the warnings about what a move could leave behind, or would have to wait for.
     pub(super) fn describe_move_risk(&self, ticket: &Ticket) -> Option<String> {
+        use WarningKind::{Archive, Demotion, Slot, UnsyncedSlot};
         let data = ticket.data.as_ref()?;
         let risks = data.copies.keys().flat_map(|copy| {
-            [WarningKind::Archive, WarningKind::Slot, WarningKind::UnsyncedSlot].map(|kind| {
+            [Archive, Slot, UnsyncedSlot, Demotion].map(|kind| {
                 let warning = self.current_copy_report(data, copy)?.warnings.get(&kind)?;
                 Some(format!("at {copy}, {warning}"))
             })

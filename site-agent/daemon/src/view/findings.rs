@@ -344,7 +344,7 @@ impl AgentSnapshot {
     }
 
     /// Ignores the published fault of a site without a session, because it is stale.
-    pub(super) fn current_fault(&self, ticket: &Ticket, site: &MemberName) -> Option<Fault> {
+    pub(crate) fn current_fault(&self, ticket: &Ticket, site: &MemberName) -> Option<Fault> {
         if *site == self.member_state.local_name {
             return self.local.ticket_faults.get(ticket.name.as_str()).cloned();
         }

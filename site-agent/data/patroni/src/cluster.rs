@@ -90,11 +90,8 @@ impl Cluster {
     ) -> Option<String> {
         let is_paused = is_on(&config.pause.take());
         let problem = self.problem(&config, file, is_copy);
-        let is_tagged = |member: &Member| member.tags.get("nofailover").is_some_and(is_on);
         if problem.is_some() || self.leader().is_some() {
             problem
-        } else if !self.members.is_empty() && self.members.iter().all(is_tagged) {
-            Some("Patroni has no leader; remove the tag nofailover, and reload Patroni".to_owned())
         } else {
             (!is_paused).then(|| "Patroni has no leader; see: journalctl -u patroni".to_owned())
         }
@@ -110,8 +107,14 @@ impl Cluster {
         let stranger = self.members.iter().find(|member| {
             !is_copy(&member.name) && member.tags.get("nofailover") != Some(&Value::Bool(true))
         });
+        // A standby leader is promoted without an election. A primary needs one after a restart.
+        let cannot_lead = |member: &Member| {
+            member.tags.get("nofailover").is_some_and(is_on) && member.role != "standby_leader"
+        };
         if let Some(Member { name, .. }) = stranger {
             Some(format!("Tierce cannot stop a primary on member {name}; tag it nofailover: true"))
+        } else if !self.members.is_empty() && self.members.iter().all(cannot_lead) {
+            Some("Patroni can elect no leader; remove the tag nofailover, and reload it".to_owned())
         } else if is_on(&config.synchronous_mode) {
             Some("Tierce does not support Patroni's synchronous_mode; switch it off".to_owned())
         } else {

@@ -460,8 +460,10 @@ impl Driver for Patroni {
         Ok(())
     }
 
-    /// A Patroni that does not answer keeps the last result, and `observe` reports its silence.
     async fn check_promotion(&self) {
+        // This stays if the trial fails or is cancelled, and `reconcile` then repeats it.
+        let unconfirmed = "Patroni has not confirmed in time that it can change its configuration";
+        self.readiness.borrow_mut().write_refusal.get_or_insert_with(|| unconfirmed.to_owned());
         let _ = tokio::join!(self.try_config_write(), self.check_login());
     }
 

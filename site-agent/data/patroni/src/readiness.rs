@@ -26,7 +26,7 @@ const MAX_CYCLE_DELAY: Duration = Duration::from_secs(5);
 
 /// Patroni ignores this key of its dynamic configuration.
 const TRIAL_WRITE_KEY: &str = "tierce_checked_at";
-/// The whole check has a second.
+/// A move waits for the check.
 const TRIAL_WRITE_RETRY_PERIOD: Duration = Duration::from_millis(300);
 
 pub(crate) const CLOSED_PROBLEM: &str = "a transaction with over 64 savepoints keeps PostgreSQL \

@@ -1,5 +1,7 @@
 //! Prepares the handover of this machine's primaries before the agent stops (O5).
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tierce_config::Config;
 use tierce_ticket::data::{CopyRole, CopyStep, StoreHealth};
 use tokio::task::JoinSet;
@@ -7,9 +9,18 @@ use tokio::task::JoinSet;
 use crate::data::driver::DataDriver;
 use crate::limits::{SHUTDOWN_OBSERVATION_TIMEOUT, SHUTDOWN_PREPARATION_TIMEOUT};
 
+/// Signals belong to the process, and the copy tasks of a node share no state with its main loop.
+static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+
+/// True once the agent has begun to stop for good, as in a reboot.
+pub(super) fn has_begun() -> bool {
+    HAS_BEGUN.load(Ordering::Relaxed)
+}
+
 /// Returns a task for each copy on this machine. The tasks need no ledger, because the other
 /// members may be shutting down too.
 pub(in crate::agent) fn spawn_shutdown_preparations(config: &Config) -> JoinSet<()> {
+    HAS_BEGUN.store(true, Ordering::Relaxed);
     let preparations = config.tickets.iter().filter_map(|ticket| {
         let data = ticket.data.as_ref().filter(|data| data.local_copy_name(config).is_some())?;
         Some(prepare_handover(ticket.name.clone(), DataDriver::new(config, &ticket.name, data)))

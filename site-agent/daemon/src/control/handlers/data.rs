@@ -9,7 +9,7 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::data::{
     ANY_LOSS, CopyRole, DataOp, LogAmount, Maintenance, PromotionBlocker, RejoinPolicy,
-    StoreHealth, WarningKind,
+    ReplicationState, StoreHealth, WarningKind,
 };
 use tierce_ticket::ids::{CopyName, MemberName, TicketName};
 use tierce_ticket::registry::{ActiveGrant, Ownership};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, interval_at, sleep, timeout_at};
 use super::{HandlerResult, RequestContext, ticket_not_found_error};
 use crate::backend::SiteBackend;
 use crate::control::response::{RequestError, error_view, exit_code, inspect_hint, usage_error};
-use crate::copy_facts::read_copy_facts;
+use crate::copy_facts::{is_standby_report_stale, read_copy_facts};
 use crate::data::driver::CopyTasks;
 use crate::format::saturating_millis;
 use crate::limits::{
@@ -29,13 +29,51 @@ use crate::limits::{
 };
 use crate::snapshot::EligibilityScope;
 
-fn refusal_error(
+pub(super) fn refusal_error(
     code: u8,
     name: &TicketName,
     message: String,
     next: impl Into<Remedy>,
 ) -> RequestError {
     error_view(code, message, "nothing has changed", inspect_hint(Some(name.as_str())), next).into()
+}
+
+/// Returns why a prepared move must still wait, and the remedy. `before` precedes its request.
+fn find_move_obstacle(
+    name: &TicketName,
+    to: &MemberName,
+    data: &ReplicationState,
+    before: Option<&ReplicationState>,
+    target_offset: Option<u64>,
+) -> Option<(String, Remedy)> {
+    let force = Tierce::TicketsMoveForce(&name, &to);
+    let warning = |copy: &CopyName, kind| {
+        Some(format!("at {copy}, {}", data.copies.get(copy)?.report.warnings.get(&kind)?))
+    };
+    if let Some(message) = data.latest_fork().and_then(|f| warning(&f.copy, WarningKind::Demotion))
+    {
+        return Some((message, remedy!("let it end, use a longer --wait, or: {force}")));
+    }
+    let mut copies = data.copies_at_sites([to]);
+    copies.retain(|copy| data.reported_offset(copy) >= target_offset);
+    if copies.is_empty() {
+        let next = remedy!(
+            "look for a long statement, a lock or a pause at {to}, and try again; a backlog may \
+             need a longer --wait"
+        );
+        return Some((format!("the copy at {to} does not catch up with the primary"), next));
+    }
+    copies.retain(|copy| before.is_none_or(|before| !is_standby_report_stale(before, data, copy)));
+    if copies.is_empty() {
+        let next = remedy!("look for an overloaded machine at {to} and try again, or: {force}");
+        return Some((format!("the copy at {to} has not confirmed its health in time"), next));
+    }
+    let message = copies.iter().find_map(|copy| warning(copy, WarningKind::UnsyncedSlot))?;
+    let next = remedy!(
+        "let that slot's consumer catch up, or repair that login; with --force, the move loses \
+         the failover slots that {to} lacks"
+    );
+    Some((message, next))
 }
 
 impl RequestContext<'_> {
@@ -219,7 +257,10 @@ impl RequestContext<'_> {
         if is_preparing().await.is_none() {
             return Ok(());
         }
+        let mut data_before_request = None;
         if Instant::now() < deadline {
+            let mut facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
+            data_before_request = facts.remove(name.as_str()).map(|facts| facts.data);
             let op = Box::new(DataOp::PrepareMove { to: to.clone() });
             self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str()))
                 .await?;
@@ -245,30 +286,13 @@ impl RequestContext<'_> {
             let facts = read_copy_facts(self.shared, vec![name.to_string()]).await;
             let Some(CopyFacts { data, .. }) = facts.get(name.as_str()) else { break };
             target_offset = target_offset.or(Some(data.max_offset));
-            let mut copies = data.copies_at_sites([to]);
-            copies.retain(|copy| data.reported_offset(copy) >= target_offset);
-            let slot_warning = copies.iter().find_map(|copy| {
-                let warning =
-                    data.copies.get(copy)?.report.warnings.get(&WarningKind::UnsyncedSlot);
-                Some(format!("at {copy}, {}", warning?))
-            });
-            if !copies.is_empty() && slot_warning.is_none() {
-                break;
-            }
-            if Instant::now() >= deadline {
-                if let Some(message) = slot_warning {
-                    let next = remedy!(
-                        "let that slot's consumer catch up, or repair that login; with --force, \
-                         the move loses the failover slots that {to} lacks"
-                    );
+            let before = data_before_request.as_ref();
+            match find_move_obstacle(name, to, data, before, target_offset) {
+                None => break,
+                Some((message, next)) if Instant::now() >= deadline => {
                     return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
                 }
-                let message = format!("the copy at {to} does not catch up with the primary");
-                let next = remedy!(
-                    "look for a long statement, a lock or a pause at {to}, and try again; a \
-                     backlog may need a longer --wait"
-                );
-                return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
+                Some(_) => {}
             }
             wait_for_next_poll().await;
         }

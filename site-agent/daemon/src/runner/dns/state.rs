@@ -270,6 +270,8 @@ pub struct DnsStatus {
     pub finding: Option<Finding>,
     /// At a standby, the highest term among the fence records, with the name of its record.
     pub newest_fence: Option<(DnsTerm, String)>,
+    /// The names that `ocf:tierce:dns` resources write, each with all of its primaries.
+    pub resource_names: Vec<DnsConfig>,
 }
 
 impl DnsStatus {
@@ -459,6 +461,13 @@ impl TicketNames {
             }
         }
         for state in &self.names {
+            if matches!(state.spec.writer, NameWriter::Resource { .. }) {
+                let dns = &state.spec.dns;
+                match status.resource_names.last_mut() {
+                    Some(last) if last.is_same_name(dns) => last.servers.extend(&dns.servers),
+                    _ => status.resource_names.push(dns.clone()),
+                }
+            }
             match (self.role, state.spec.writer, state.fence_terms) {
                 (Role::Holder(_), NameWriter::Agent { .. }, _)
                     if state.is_written || state.reported_error().is_some() =>

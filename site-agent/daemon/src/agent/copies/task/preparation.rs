@@ -5,16 +5,18 @@ use tierce_ticket::ids::MemberName;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{CopySnapshot, CopyTask};
+use crate::agent::copies::shutdown;
+use crate::copy_facts::is_standby_report_stale;
 use crate::data::driver::DataDriver;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MOVE_PREPARATION_TIMEOUT,
-    SUCCESSOR_REPORT_TIMEOUT,
+    PROMOTION_CHECK_TIMEOUT, SUCCESSOR_REPORT_TIMEOUT,
 };
 use crate::runner::RunPhase;
 
 impl CopyTask {
     /// Lets the successor go ahead while the old primary starts again. If this fails, the started
-    /// standby reports the same position (D4).
+    /// standby reports the same position (D4). In a reboot, systemd refuses that start.
     pub(super) async fn report_final_position(
         &mut self,
         driver: &DataDriver,
@@ -23,7 +25,7 @@ impl CopyTask {
         let data = &snapshot.facts.data;
         // A demotion can still add to the log after the shutdown, so it must have ended.
         let is_due = snapshot.phase == RunPhase::Stopped
-            && snapshot.facts.is_moving
+            && (snapshot.facts.is_moving || shutdown::has_begun())
             && data.was_promoted_last(&self.local_copy)
             && !data.primary_demoted
             && !data.primary_stuck
@@ -46,6 +48,10 @@ impl CopyTask {
     ) {
         let Some(to) = requested_move_target(snapshot) else {
             self.is_refreshed_for_move = false;
+            // The primary does not wait long for a slow successor, but the move needs two reports.
+            if std::mem::take(&mut self.owes_move_report) {
+                self.manager.force_report();
+            }
             return self.move_preparation.abort_all();
         };
         self.move_preparation.try_join_next();
@@ -55,8 +61,9 @@ impl CopyTask {
         if is_successor && !self.is_refreshed_for_move {
             let repair = self.settings.repair_now(driver, data.is_paused(copy));
             let _ = timeout(COPY_POLL_INTERVAL, repair).await;
-            driver.check_promotion(COPY_POLL_INTERVAL).await;
+            driver.check_promotion(PROMOTION_CHECK_TIMEOUT).await;
         }
+        self.owes_move_report = is_successor && !self.is_refreshed_for_move;
         // A successor reports at each poll, because the primary may begin to count late.
         if is_successor || data.was_promoted_last(copy) && self.move_preparation.is_empty() {
             self.manager.force_report();
@@ -113,12 +120,10 @@ fn requested_move_target(snapshot: &CopySnapshot) -> Option<&MemberName> {
     data.preparing_move_to.as_ref().filter(|_| is_serving)
 }
 
-/// Each standby at `site` must report twice, because its first report may have been under way.
 fn has_fresh_reports(before: &ReplicationState, now: &ReplicationState, site: &MemberName) -> bool {
-    now.copies
-        .iter()
-        .filter(|(name, copy)| name.is_at_site(site) && copy.report.role == CopyRole::Standby)
-        .all(|(name, copy)| copy.revision.wrapping_sub(before.copy_revision(name)) >= 2)
+    !now.copies
+        .keys()
+        .any(|copy| copy.is_at_site(site) && is_standby_report_stale(before, now, copy))
 }
 
 /// Waits until a standby at `site` lags by less than one poll interval. Gives up if it makes no

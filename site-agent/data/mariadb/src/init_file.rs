@@ -24,16 +24,21 @@ impl Mariadb {
         // The server ends a statement at a semicolon that ends a line.
         let statement = restrict_root_statement(user).replace('\n', " ");
         let own_text = format!(
-            "set sql_log_bin = 0, tx_read_only = 0;\n{statement};\n\
-            set sql_log_bin = 1, tx_read_only = 1;\n"
+            "set sql_mode = '', autocommit = 1, sql_log_bin = 0, tx_read_only = 0;\n{statement};\n\
+            set sql_mode = default, autocommit = default, sql_log_bin = 1, tx_read_only = 1;\n"
         );
         let replaced = self.cached_options.borrow().options.get("init_file").map(str::to_owned);
-        let appended = match replaced.filter(|file| !file.is_empty()) {
-            Some(file) => read_regular_file(directory.join(file)).await,
-            None => Ok(Vec::new()),
-        };
+        let appended =
+            match replaced.filter(|file| !file.is_empty() && directory.join(file) != path) {
+                Some(file) => read_regular_file(directory.join(file)).await,
+                None => Ok(Vec::new()),
+            };
         let content = [own_text.as_bytes(), appended.as_deref().unwrap_or_default()].concat();
-        if !read_regular_file(path.clone()).await.is_ok_and(|current| current == content) {
+        // After a failed read, the last copy still has the operator's statements.
+        let is_usable = |current: Vec<u8>| {
+            current == content || appended.is_err() && current.starts_with(own_text.as_bytes())
+        };
+        if !read_regular_file(path.clone()).await.is_ok_and(is_usable) {
             write_file(&path, content).await?;
         }
         appended.map(drop).context("cannot read its init_file; correct that option")

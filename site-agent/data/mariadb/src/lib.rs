@@ -13,6 +13,7 @@ mod primary;
 mod privileges;
 mod read_only_admins;
 mod rejoin;
+mod rollback;
 mod session;
 mod settings;
 mod setup;
@@ -111,6 +112,7 @@ struct ServerProcess {
     revocation_error: Option<String>,
     /// How many repairs in a row have found a session that waits for a backup's lock.
     backup_wait_count: u8,
+    has_large_transaction: bool,
 }
 
 pub struct Mariadb {
@@ -121,6 +123,7 @@ pub struct Mariadb {
     idle_sessions: RefCell<Vec<Session>>,
     cached_options: RefCell<CachedOptions>,
     process: RefCell<ServerProcess>,
+    seed_account: RefCell<Option<primary::SeedAccount>>,
     domain_check: Mutex<Option<DomainCheck>>,
     is_filter_marker_pending: Rc<Cell<bool>>,
     /// Held until an applier's start is checked, because a failed session loses its user lock.
@@ -260,6 +263,10 @@ impl Mariadb {
         let mut status = self.read_status(session).await?;
         // This cannot wait for `reconcile`. After a failure, the poll still drops the standby.
         let _ = self.restore_semi_sync(session, &status).await;
+        if !status.is_read_only {
+            // Clients wait meanwhile. The next poll repeats a failed attempt.
+            let _ = Box::pin(self.end_blocking_seeds(session)).await;
+        }
         if let Some(id) = status.semi_sync.overdue_query_id {
             // The age is that of the statement, which may only just have begun its commit.
             sleep(Duration::from_millis(200)).await;
@@ -284,6 +291,14 @@ impl Mariadb {
         if self.process.borrow().backup_wait_count > 1 && !status.is_read_only {
             let text = "clients wait for the lock of a backup; end it if it hangs";
             observation.warnings.insert(WarningKind::Other, text.to_owned());
+        }
+        let had_large_transaction = self.process.borrow().has_large_transaction;
+        if had_large_transaction
+            && !status.is_read_only
+            && self.refresh_large_transaction(session).await.unwrap_or(true)
+        {
+            let text = rollback::LARGE_TRANSACTION_WARNING.to_owned();
+            observation.warnings.insert(WarningKind::Demotion, text);
         }
         if let Some(text) = self.process.borrow().revocation_error.clone() {
             observation.warnings.entry(WarningKind::Other).or_insert(text);
@@ -389,6 +404,7 @@ impl Driver for Mariadb {
             idle_sessions: RefCell::default(),
             cached_options: RefCell::default(),
             process: RefCell::default(),
+            seed_account: RefCell::default(),
             domain_check: Mutex::default(),
             is_filter_marker_pending: Rc::default(),
             applier_start: Arc::default(),
@@ -457,6 +473,7 @@ impl Driver for Mariadb {
                 then set global innodb_flush_log_at_trx_commit = 1; end if;
             end";
         let next_start = self.reconcile_next_start().await;
+        let _ = Box::pin(self.refresh_seed_account()).await; // `follow` reports bad credentials
         self.with_session(async |session| {
             // Opens the second session while there is room. A full server is reported as busy.
             let _ = self.with_session(async |_| Ok(())).await;
@@ -480,14 +497,15 @@ impl Driver for Mariadb {
                 });
                 process.engine_scan.start_if_due(ENGINE_SCAN, scan);
             }
+            if !status.is_read_only {
+                let _ = self.refresh_large_transaction(session).await; // a move checks again
+            }
             let revoke = read_only_admins::revoke(session, &self.settings.user, &self.notices);
             let revocation = Box::pin(revoke).await.and(root);
             self.process.borrow_mut().revocation_error = revocation.err().map(|e| format!("{e:#}"));
             // A failure here must not prevent the repairs below.
-            let outcome = primary::end_blocking_seeds(session)
-                .await
-                .and(self.save_row_cache().await)
-                .and(self.record_domains(session, &status).await);
+            let outcome =
+                self.save_row_cache().await.and(self.record_domains(session, &status).await);
             // After a restart, acknowledged commits may be only in the relay log. The copy cannot
             // take over until its position has them, and no `follow` comes without a primary.
             let source = status.source.as_ref().filter(|_| status.is_read_only);
@@ -575,7 +593,11 @@ impl Driver for Mariadb {
     }
 
     async fn prepare(&self, _deadline: Instant) -> Result<()> {
-        while self.measure_catch_up(&self.with_session(Session::status).await?).await.is_some() {}
+        // The standby must also apply the large transactions that commit meanwhile.
+        while self.wait_for_large_transactions().await?
+            || self.measure_catch_up(&self.with_session(Session::status).await?).await.is_some()
+        {
+        }
         // If the standby is lost, the ledger learns that meanwhile, and refuses the move.
         let stalled = format!("{AWAITS_STANDBY} and time >= 1");
         let commits_finish = async || {

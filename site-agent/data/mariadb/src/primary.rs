@@ -45,25 +45,6 @@ pub(crate) async fn acquire_lock(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A seed's snapshot holds metadata locks. If DDL waits for one, the table's other clients queue
-/// behind it. The server does not show who holds a lock, so each long wait ends the seed.
-///
-/// The primary does this, because the replication account cannot see other sessions, and because
-/// the session of a lost standby keeps its locks for hours.
-pub(crate) async fn end_blocking_seeds(session: &mut Session) -> Result<()> {
-    let account = quote(REPLICATION_USER);
-    let blocked =
-        format!("user <> {account} and state = 'Waiting for table metadata lock' and time >= 3");
-    if session.find_sessions(&blocked).await?.is_empty() {
-        return Ok(());
-    }
-    let seeds = format!(
-        "user = {account} and user <> {DRIVER_USER} and not ({LOG_SENDERS}) and {}",
-        is_not_committing()
-    );
-    session.kill_sessions(&seeds).await.map(drop)
-}
-
 /// True if `BACKUP STAGE` or `FLUSH TABLES WITH READ LOCK` holds another session up just now.
 pub(crate) async fn has_backup_wait(session: &mut Session) -> Result<bool> {
     Ok(!session.find_sessions("state = 'Waiting for backup lock'").await?.is_empty())
@@ -76,7 +57,52 @@ pub(crate) fn lists_any(marker: &str, pids: &[i32]) -> Option<bool> {
     Some(listed.iter().any(|pid| pids.contains(pid)))
 }
 
+/// The account in the credentials, with which the other copies seed themselves.
+pub(crate) struct SeedAccount {
+    credentials: String,
+    user: String,
+}
+
 impl Mariadb {
+    /// A seed's snapshot holds metadata locks. If DDL waits for one, the table's other clients
+    /// queue behind it. The server does not show who holds a lock, so each long wait ends the seed.
+    ///
+    /// The primary does this, because the replication account cannot see other sessions, and
+    /// because the session of a lost standby keeps its locks for hours.
+    pub(crate) async fn end_blocking_seeds(&self, session: &mut Session) -> Result<()> {
+        const AWAITS_LOCK: &str = "state = 'Waiting for table metadata lock'";
+        const NEEDS_EXCLUSIVE_LOCK: &str =
+            "info rlike '(?i)^[[:space:]]*(alter|create|drop|lock|optimize|rename|truncate)'";
+        let account = self.seed_account.borrow().as_ref().map(|account| quote(&account.user));
+        let account = account.unwrap_or_else(|| quote(REPLICATION_USER));
+        let waiting = format!("user <> {account} and {AWAITS_LOCK}");
+        let is_overdue = match session.find_sessions(&waiting).await?.len() {
+            0 => return Ok(()),
+            1 => "time >= 3".to_owned(),
+            // Other clients may be queueing behind such a statement.
+            _ => format!("(time >= 3 or time >= 1 and {NEEDS_EXCLUSIVE_LOCK})"),
+        };
+        if session.find_sessions(&format!("{waiting} and {is_overdue}")).await?.is_empty() {
+            return Ok(());
+        }
+        let seeds = format!(
+            "user = {account} and user <> {DRIVER_USER} and not ({LOG_SENDERS}) and {}",
+            is_not_committing()
+        );
+        session.kill_sessions(&seeds).await.map(drop)
+    }
+
+    /// Parses the credentials only after a change, because that starts a program.
+    pub(crate) async fn refresh_seed_account(&self) -> Result<()> {
+        let credentials = self.read_credentials().await?;
+        if self.seed_account.borrow().as_ref().is_none_or(|known| known.credentials != credentials)
+        {
+            let user = self.read_account().await?.user;
+            self.seed_account.replace(Some(SeedAccount { credentials, user }));
+        }
+        Ok(())
+    }
+
     /// Returns whether a promotion has begun in the running server, whoever has started it.
     /// `None` means unknown.
     pub(crate) async fn was_promoted(&self) -> Result<Option<bool>> {

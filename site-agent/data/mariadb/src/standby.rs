@@ -42,6 +42,11 @@ async fn scan_relay_log(
     Ok(scan)
 }
 
+pub(crate) struct ReplicationAccount {
+    pub(crate) user: String,
+    password: String,
+}
+
 impl Mariadb {
     /// Returns the option file for connections to the other sites.
     pub(crate) async fn read_credentials(&self) -> Result<String> {
@@ -49,15 +54,20 @@ impl Mariadb {
         credentials.context("params.credentials must name an option file in a folder of root")
     }
 
-    /// Returns the user and the password as options of `CHANGE MASTER`.
-    pub(crate) async fn read_login(&self) -> Result<String> {
+    pub(crate) async fn read_account(&self) -> Result<ReplicationAccount> {
         let mut print = tool_with_options("my_print_defaults", &self.read_credentials().await?)?;
         print.arg("client");
         let options = Options::parse(&run_piped(print).await?);
         let (Some(user), Some(password)) = (options.get("user"), options.get("password")) else {
             bail!("{} needs user and password in [client]", self.settings.credentials.display())
         };
-        Ok(format!("master_user = {}, master_password = {}", quote(user), quote(password)))
+        Ok(ReplicationAccount { user: user.to_owned(), password: password.to_owned() })
+    }
+
+    /// Returns the user and the password as options of `CHANGE MASTER`.
+    pub(crate) async fn read_login(&self) -> Result<String> {
+        let ReplicationAccount { user, password } = self.read_account().await?;
+        Ok(format!("master_user = {}, master_password = {}", quote(&user), quote(&password)))
     }
 
     /// Applies all that the standby has received, and forgets its source.

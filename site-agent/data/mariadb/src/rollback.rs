@@ -1,0 +1,42 @@
+//! Keeps a planned move from rolling a large transaction back (O5).
+//!
+//! A demotion ends the clients' sessions under a lock that stops all writers. It must hold that
+//! lock until their rollbacks are complete.
+
+use std::time::Duration;
+
+use tierce_driver_api::Result;
+use tokio::time::sleep;
+
+use crate::Mariadb;
+use crate::session::Session;
+
+/// InnoDB undoes about this many rows in a second.
+const MAX_MODIFIED_ROWS: u32 = 100_000;
+/// The server refreshes `innodb_trx` only if nobody has read it for 0.1 s.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+pub(crate) const LARGE_TRANSACTION_WARNING: &str =
+    "a large transaction is open, and its rollback would stop all writers; see innodb_trx";
+
+impl Mariadb {
+    pub(crate) async fn refresh_large_transaction(&self, session: &mut Session) -> Result<bool> {
+        let query = format!(
+            "select exists (select 1 from information_schema.innodb_trx
+            where trx_rows_modified > {MAX_MODIFIED_ROWS} and trx_mysql_thread_id <> 0) is_open"
+        );
+        let is_open = session.run(&[&query]).await?.flag("is_open")?;
+        self.process.borrow_mut().has_large_transaction = is_open;
+        Ok(is_open)
+    }
+
+    /// Returns whether there was one to wait for.
+    pub(crate) async fn wait_for_large_transactions(&self) -> Result<bool> {
+        let mut has_waited = false;
+        while self.with_session(async |s| self.refresh_large_transaction(s).await).await? {
+            has_waited = true;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(has_waited)
+    }
+}

@@ -76,6 +76,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "restart-nodes",
                 "profile-change",
                 "node-address",
+                "node-names",
                 "node-maintenance",
                 "partial-site-stop",
             ],
@@ -245,6 +246,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                 "postgresql-hidden-faults",
                 "postgresql-logins",
                 "postgresql-pause",
+                "postgresql-reboot",
                 "postgresql-slots",
             ],
         )

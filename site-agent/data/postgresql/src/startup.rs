@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Postgresql;
 use crate::control::{ClusterState, LIMITS, Limits, PostmasterStatus, limits_above};
+use crate::observe::required_wal_senders;
 use crate::server::LocalServer;
 use crate::session::Session;
 
@@ -164,7 +165,9 @@ impl Postgresql {
         self.install_settings(None).await?;
         self.hold_limits(&Limits::new()).await?;
         let configured = self.operator_configuration()?.limits();
-        self.hold_limits(&limits_above(&server.control_data().await?.limits, &configured)).await?;
+        let mut required = server.control_data().await?.limits;
+        self.raise_wal_senders(&mut required);
+        self.hold_limits(&limits_above(&required, &configured)).await?;
 
         let log = self.log_cursor();
         let launched = self.launch().await;
@@ -219,7 +222,17 @@ impl Postgresql {
 
     /// Returns the limits that the running server has above its configuration.
     pub(crate) async fn lowered_limits(&self, session: &Session) -> Result<Limits> {
-        Ok(limits_above(&running_limits(session).await?, &self.operator_configuration()?.limits()))
+        let mut configured = self.operator_configuration()?.limits();
+        self.raise_wal_senders(&mut configured);
+        Ok(limits_above(&running_limits(session).await?, &configured))
+    }
+
+    /// With fewer senders, a move would stop the primary and then find no way to send its last log.
+    fn raise_wal_senders(&self, limits: &mut Limits) {
+        let minimum = required_wal_senders(self.spec.other_copies().count()) as u32;
+        if let Some(senders) = limits.get_mut("max_wal_senders") {
+            *senders = minimum.max(*senders);
+        }
     }
 }
 

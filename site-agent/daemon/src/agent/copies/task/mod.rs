@@ -76,7 +76,7 @@ pub(super) async fn run(
         commit_stall_timer: CommitStallTimer::default(),
         move_preparation: JoinSet::new(),
         is_refreshed_for_move: false,
-        owes_move_report: false,
+        owed_move_reports: 0,
         settings: SettingsReconciler::default(),
     };
     while let Some(driver) = task.load_driver() {
@@ -130,7 +130,7 @@ struct CopyTask {
     /// Has at most one task.
     move_preparation: JoinSet<()>,
     is_refreshed_for_move: bool,
-    owes_move_report: bool,
+    owed_move_reports: u8,
     settings: SettingsReconciler,
 }
 

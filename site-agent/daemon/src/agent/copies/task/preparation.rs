@@ -48,8 +48,11 @@ impl CopyTask {
     ) {
         let Some(to) = requested_move_target(snapshot) else {
             self.is_refreshed_for_move = false;
-            // The primary does not wait long for a slow successor, but the move needs two reports.
-            if std::mem::take(&mut self.owes_move_report) {
+            // A move needs two reports after its request, and the preparation may end before them.
+            if snapshot.facts.is_moving {
+                self.owed_move_reports = 0;
+            } else if self.owed_move_reports > 0 {
+                self.owed_move_reports -= 1;
                 self.manager.force_report();
             }
             return self.move_preparation.abort_all();
@@ -63,7 +66,7 @@ impl CopyTask {
             let _ = timeout(COPY_POLL_INTERVAL, repair).await;
             driver.check_promotion(PROMOTION_CHECK_TIMEOUT).await;
         }
-        self.owes_move_report = is_successor && !self.is_refreshed_for_move;
+        self.owed_move_reports = if is_successor { 2 } else { 0 };
         // A successor reports at each poll, because the primary may begin to count late.
         if is_successor || data.was_promoted_last(copy) && self.move_preparation.is_empty() {
             self.manager.force_report();

@@ -399,6 +399,7 @@ impl Driver for Patroni {
         let errors = invalid.into_iter().chain(self.directory.ensure_can_hide().err());
         problems.extend(errors.map(|error| error.to_string()));
         let server = self.server();
+        problems.extend(server.find_version_problem());
         problems.extend(rejoin::layout_problems(&server.directory));
         if let Ok(file) = self.server_config_file(&server.directory) {
             problems.extend(tls_key::find_problem(&file, &server.directory));

@@ -107,11 +107,10 @@ async fn has_proven_configuration(server: &LocalServer, session: &Session) -> Re
         && session.find_hba_error().await.is_none())
 }
 
-/// From version 15 on, a login opens the statistics in shared memory. The postmaster's mappings
-/// come first, because a login starts a process.
+/// A login opens the statistics in shared memory. The postmaster's mappings come first, because
+/// a login starts a process.
 pub(crate) async fn has_lost_shared_memory(server: &LocalServer) -> bool {
     has_deleted_mapping(server).await
-        && server.data_version() >= Some(15)
         && Box::pin(Session::check_login(server)).await.is_err_and(|e| e.is::<MissingFile>())
 }
 

@@ -12,7 +12,6 @@ use crate::session::Session;
 use crate::slots::{CANNOT_FOLLOW, Slot};
 use crate::{Postgresql, rejoin, tls_key};
 
-const MIN_VERSION: u32 = 14;
 const DEFAULT_PORT: u16 = 5432;
 pub(crate) const NEEDS_ALTER_SYSTEM: &str = "allow_alter_system must be on for each change of role";
 
@@ -134,9 +133,7 @@ impl Postgresql {
         problems.extend(rejoin::layout_problems(&self.server.directory));
         problems.extend(find_mode_problem(&self.server.directory));
         problems.extend(tls_key::find_problem(&self.params.config_file, &self.server.directory));
-        if self.server.version().is_some_and(|version| version < MIN_VERSION) {
-            problems.push(format!("Tierce needs PostgreSQL {MIN_VERSION} or later"));
-        }
+        problems.extend(self.server.find_version_problem());
         if let Some(folder) = self.params.config_file.parent()
             && folder.exists()
             && access(folder, AccessFlags::W_OK).is_err()

@@ -1,4 +1,4 @@
-//! The data driver for PostgreSQL 14 and later. The Patroni driver shares its public modules.
+//! The data driver for PostgreSQL 15 and later. The Patroni driver shares its public modules.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

@@ -15,6 +15,8 @@ use crate::hba_bypass::HbaBypass;
 use crate::lsn::history_file;
 use crate::session::{ConnectionRefused, Session, SessionKind};
 
+const MIN_VERSION: u32 = 15;
+
 /// `synchronous_standby_names` at a standby. After a promotion by hand, no commit is acknowledged.
 pub const NO_TICKET: &str = "FIRST 1 (\"no-ticket\")";
 /// A history file with this text only keeps PostgreSQL from choosing its number.
@@ -79,6 +81,12 @@ impl LocalServer {
         self.data_version().or_else(parent)
     }
 
+    /// After a crash in an exclusive backup, an older server never opens as a standby (0099).
+    pub fn find_version_problem(&self) -> Option<String> {
+        (self.version()? < MIN_VERSION)
+            .then(|| format!("Tierce needs PostgreSQL {MIN_VERSION} or later"))
+    }
+
     pub(crate) fn data_version(&self) -> Option<u32> {
         fs::read_to_string(self.directory.join("PG_VERSION")).ok()?.trim().parse().ok()
     }
@@ -91,9 +99,10 @@ impl LocalServer {
 
     /// One of PostgreSQL's programs, in the version of the data and with English messages.
     pub fn command(&self, program: &str) -> Command {
-        let packaged = self.version().into_iter().chain((14..40).rev()).flat_map(|version| {
-            [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")]
-        });
+        let packaged =
+            self.version().into_iter().chain((MIN_VERSION..40).rev()).flat_map(|version| {
+                [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")]
+            });
         let folders = self.programs.iter().cloned().chain(packaged.map(PathBuf::from));
         let path = folders.map(|folder| folder.join(program)).find(|path| path.exists());
         let mut command = Command::new(path.unwrap_or_else(|| program.into()));

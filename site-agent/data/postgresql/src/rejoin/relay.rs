@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use super::source::{Row, SourceSession, read_row, text_literal};
 
 /// The major versions whose statements the relay knows.
-pub(super) const KNOWN_VERSIONS: RangeInclusive<u32> = 14..=18;
+pub(super) const KNOWN_VERSIONS: RangeInclusive<u32> = 15..=18;
 
 const BYTEA: u32 = 17;
 const INT8: u32 = 20;

@@ -8,7 +8,7 @@ mod upgrade;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use tierce_driver_api::setup::{SetupPlan, SetupRequest};
 use tierce_driver_api::tools::Account;
 
@@ -88,6 +88,9 @@ async fn plan_access(local: &Installation, request: &SetupRequest) -> Result<Vec
 
 /// Returns the description of the change.
 async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<String> {
+    if let Some(problem) = local.server.find_version_problem() {
+        bail!("{problem}; upgrade the server first");
+    }
     let session = local.server.connect().await.context("the server must run; start it")?;
     ensure!(
         session.query_bool("not pg_is_in_recovery()").await?,
@@ -96,24 +99,19 @@ async fn set_up_role(local: &Installation, request: &SetupRequest) -> Result<Str
     let exists =
         session.query_bool("exists (select from pg_roles where rolname = 'tierce')").await?;
     let verb = if exists { "alter" } else { "create" };
-    // A rewind needs a checkpoint, which only a superuser may request before version 15.
-    let (kind, grant) = match local.major_version()? {
-        ..15 => ("superuser role", "alter role \"tierce\" superuser"),
-        _ => ("role", "grant pg_checkpoint to tierce"),
-    };
     if request.apply {
         let hide_password = "set log_statement = none; set log_min_duration_statement = -1;
             set log_min_error_statement = panic; set pg_stat_statements.track_utility = off;
             set password_encryption = 'scram-sha-256'";
         session.execute(hide_password).await?;
         let statements = format!(
-            "{verb} role \"tierce\" login replication password '{}'; {grant};
-            {REWIND_GRANTS}",
+            "{verb} role \"tierce\" login replication password '{}';
+            grant pg_checkpoint to tierce; {REWIND_GRANTS}",
             request.password
         );
         session.execute(&statements).await?;
     }
-    Ok(format!("{verb} the {kind} `tierce` with a new password, for replication and rewinds"))
+    Ok(format!("{verb} the role `tierce` with a new password, for replication and rewinds"))
 }
 
 fn hba_rule(host: &str) -> String {

@@ -27,6 +27,8 @@ pub struct Profile {
     pub creatable_paths: Vec<PathBuf>,
     /// The distribution's unit, if it serves this very data directory.
     pub unit: Option<ServiceUnit>,
+    /// Other units that the server needs, and that a shutdown must stop only after the handover.
+    pub supporting_units: &'static [&'static str],
     /// The signal that stops the server without waiting for its clients. Default: SIGTERM.
     pub stop_signal: Option<nix::sys::signal::Signal>,
     /// Set if another program restarts a server that has ended.

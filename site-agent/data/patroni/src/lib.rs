@@ -314,7 +314,11 @@ async fn change_file(change: FileChange) -> Result<()> {
 #[async_trait(?Send)]
 impl Driver for Patroni {
     fn profile(spec: &StoreSpec) -> Result<Profile> {
-        Ok(Profile { restart_barrier: Some(RESTART_BARRIER), ..LocalServer::profile(spec)? })
+        Ok(Profile {
+            restart_barrier: Some(RESTART_BARRIER),
+            supporting_units: &["patroni.service", "etcd.service"],
+            ..LocalServer::profile(spec)?
+        })
     }
 
     fn new(spec: StoreSpec, helper: HelperClient) -> Result<Self> {

@@ -64,14 +64,26 @@ impl Placement {
     }
 }
 
+fn has_systemd() -> bool {
+    Placement::from_environment().is_some_and(|placement| placement.slice.is_some())
+}
+
 impl Helper {
     fn managed_unit(&self) -> Option<&ServiceUnit> {
-        let has_systemd = Placement::from_environment().is_some_and(|p| p.slice.is_some());
-        self.profile.unit.as_ref().filter(|_| has_systemd)
+        self.profile.unit.as_ref().filter(|_| has_systemd())
     }
 
-    /// Orders the shutdown of a unit that somebody else may have started.
-    pub(crate) fn adopt_unit(&self) -> Result<()> {
+    /// Orders the shutdown of the units that somebody else may have started.
+    pub(crate) fn adopt_units(&self) -> Result<()> {
+        // A drop-in for a unit that does not exist has no effect.
+        for name in self.profile.supporting_units.iter().filter(|_| has_systemd()) {
+            let unit = ServiceUnit {
+                name: (*name).to_owned(),
+                overrides: Vec::new(),
+                standby_start: None,
+            };
+            drop_ins::install_runtime_settings(&unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n"))?;
+        }
         match self.managed_unit() {
             Some(unit) if self.is_server_running()? => {
                 let content = format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n");

@@ -14,6 +14,7 @@ mod privileges;
 mod read_only_admins;
 mod rejoin;
 mod rollback;
+mod seed_locks;
 mod session;
 mod settings;
 mod setup;
@@ -108,6 +109,7 @@ struct ServerProcess {
     requires_semi_sync: bool,
     engine_scan: BackgroundScan,
     privilege_scan: BackgroundScan,
+    seed_monitor: BackgroundScan,
     closed_log: ClosedLogProbe,
     revocation_error: Option<String>,
     /// How many repairs in a row have found a session that waits for a backup's lock.
@@ -123,7 +125,7 @@ pub struct Mariadb {
     idle_sessions: RefCell<Vec<Session>>,
     cached_options: RefCell<CachedOptions>,
     process: RefCell<ServerProcess>,
-    seed_account: RefCell<Option<primary::SeedAccount>>,
+    seed_account: RefCell<Option<seed_locks::SeedAccount>>,
     domain_check: Mutex<Option<DomainCheck>>,
     is_filter_marker_pending: Rc<Cell<bool>>,
     /// Held until an applier's start is checked, because a failed session loses its user lock.

@@ -11,7 +11,6 @@ use tierce_driver_api::{Context as _, Result, Urgency, ensure};
 use tokio::time::timeout;
 
 use crate::closed_log::{CLOSED_LOG_PROBLEM, is_log_closed};
-use crate::foreign::REPLICATION_USER;
 use crate::read_only_admins::RootAccess;
 use crate::session::{AWAITS_STANDBY, DRIVER_USER, Session, WRITES_COMMIT, quote};
 use crate::setup::CREATE_COPY_TABLE;
@@ -21,7 +20,7 @@ use crate::{LOG_RECORD_FILE, Mariadb, PROMOTED_FILE};
 
 const READ_LOCK: &str = "flush no_write_to_binlog tables with read lock";
 pub(crate) const RELEASE_LOCK: &str = "do release_lock('tierce')";
-const LOG_SENDERS: &str = "command = 'Binlog Dump'";
+pub(crate) const LOG_SENDERS: &str = "command = 'Binlog Dump'";
 pub(crate) const DISABLE_SEMI_SYNC: &str = "set global rpl_semi_sync_master_enabled = 0";
 /// The timeout is 31 years.
 const FORBID_FALLBACK: &str = "set global rpl_semi_sync_master_timeout = 1000000000000,
@@ -57,52 +56,7 @@ pub(crate) fn lists_any(marker: &str, pids: &[i32]) -> Option<bool> {
     Some(listed.iter().any(|pid| pids.contains(pid)))
 }
 
-/// The account in the credentials, with which the other copies seed themselves.
-pub(crate) struct SeedAccount {
-    credentials: String,
-    user: String,
-}
-
 impl Mariadb {
-    /// A seed's snapshot holds metadata locks. If DDL waits for one, the table's other clients
-    /// queue behind it. The server does not show who holds a lock, so each long wait ends the seed.
-    ///
-    /// The primary does this, because the replication account cannot see other sessions, and
-    /// because the session of a lost standby keeps its locks for hours.
-    pub(crate) async fn end_blocking_seeds(&self, session: &mut Session) -> Result<()> {
-        const AWAITS_LOCK: &str = "state = 'Waiting for table metadata lock'";
-        const NEEDS_EXCLUSIVE_LOCK: &str =
-            "info rlike '(?i)^[[:space:]]*(alter|create|drop|lock|optimize|rename|truncate)'";
-        let account = self.seed_account.borrow().as_ref().map(|account| quote(&account.user));
-        let account = account.unwrap_or_else(|| quote(REPLICATION_USER));
-        let waiting = format!("user <> {account} and {AWAITS_LOCK}");
-        let is_overdue = match session.find_sessions(&waiting).await?.len() {
-            0 => return Ok(()),
-            1 => "time >= 3".to_owned(),
-            // Other clients may be queueing behind such a statement.
-            _ => format!("(time >= 3 or time >= 1 and {NEEDS_EXCLUSIVE_LOCK})"),
-        };
-        if session.find_sessions(&format!("{waiting} and {is_overdue}")).await?.is_empty() {
-            return Ok(());
-        }
-        let seeds = format!(
-            "user = {account} and user <> {DRIVER_USER} and not ({LOG_SENDERS}) and {}",
-            is_not_committing()
-        );
-        session.kill_sessions(&seeds).await.map(drop)
-    }
-
-    /// Parses the credentials only after a change, because that starts a program.
-    pub(crate) async fn refresh_seed_account(&self) -> Result<()> {
-        let credentials = self.read_credentials().await?;
-        if self.seed_account.borrow().as_ref().is_none_or(|known| known.credentials != credentials)
-        {
-            let user = self.read_account().await?.user;
-            self.seed_account.replace(Some(SeedAccount { credentials, user }));
-        }
-        Ok(())
-    }
-
     /// Returns whether a promotion has begun in the running server, whoever has started it.
     /// `None` means unknown.
     pub(crate) async fn was_promoted(&self) -> Result<Option<bool>> {

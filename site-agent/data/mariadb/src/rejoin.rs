@@ -16,6 +16,7 @@ use tierce_ticket::data::Position;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Mariadb;
+use crate::seed_locks::ANNOUNCE_SEED;
 use crate::session::{
     DUMP_PROBLEMS, OTHER_SESSIONS, SESSION_SETTINGS, Session, io_error_kind, is_not_listening,
     quote,
@@ -192,7 +193,10 @@ impl Mariadb {
         let mut install = staging.tool("mariadb-install-db");
         install.arg(format!("--auth-root-socket-user={}", staging.user));
         install.args(["--skip-test-db", "--skip-name-resolve", "--skip-log-bin"]);
-        run(install.arg("--skip-transaction-read-only").args(NO_SYNC_OPTIONS)).await?;
+        install.arg("--skip-transaction-read-only").args(NO_SYNC_OPTIONS);
+        // The next query reports a primary that does not answer.
+        let announcement = timeout(Duration::from_secs(5), Box::pin(source.query(ANNOUNCE_SEED)));
+        tokio::join!(run(&mut install), announcement).0?;
         let version = Box::pin(source.query_while_alive("select @@version")).await?;
         crate::system_tables::record_source_version(directory, &version)?;
 

@@ -149,6 +149,8 @@ pub const MIN_CATCH_UP_TIMEOUT: Duration = COPY_POLL_INTERVAL.saturating_mul(2);
 pub const MOVE_PREPARATION_TIMEOUT: Duration = Duration::from_mins(5);
 /// The same before a shutdown. PostgreSQL may need 30 s to copy a slot, and gets half of this time.
 pub const SHUTDOWN_PREPARATION_TIMEOUT: Duration = Duration::from_mins(1);
+/// After that, a shutdown waits this long for rollbacks. systemd forces a reboot after 30 minutes.
+pub const SHUTDOWN_ROLLBACK_TIMEOUT: Duration = Duration::from_mins(15);
 /// A shutdown does not prepare a store that needs longer to answer.
 pub const SHUTDOWN_OBSERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The preparation of a move waits this long for new reports from the target's standbys.

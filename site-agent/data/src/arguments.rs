@@ -25,6 +25,7 @@ pub(crate) fn parse_request(driver: &str, arguments: &[&str]) -> Result<Request>
         ["detach"] => Action::Detach,
         ["elect"] => Action::Elect,
         ["prepare"] => Action::Prepare,
+        ["abort-transactions"] => Action::AbortTransactions,
         ["promote", timeline] => Action::Promote { timeline: timeline.parse()? },
         ["demote"] => Action::Demote(Urgency::Planned),
         ["kill"] => Action::Kill,

@@ -157,7 +157,7 @@ impl Worker {
             Action::Reconcile | Action::ReconcilePaused | Action::CheckPromotion => {
                 Priority::Background
             }
-            Action::Prepare => Priority::Preparation,
+            Action::Prepare | Action::AbortTransactions => Priority::Preparation,
             Action::Demote(Urgency::Planned) => Priority::PlannedDemotion,
             Action::Demote(Urgency::Emergency) => Priority::EmergencyDemotion,
             _ => Priority::Ordinary,
@@ -215,6 +215,7 @@ impl Worker {
             Action::Rename => driver.rename().await?,
             Action::Elect => driver.elect().await?,
             Action::Prepare => driver.prepare(deadline).await?,
+            Action::AbortTransactions => driver.abort_transactions().await?,
             Action::Synchronize(standbys) => driver.synchronize(standbys).await?,
             Action::Limit { offset } => driver.limit(*offset).await?,
             Action::Promote { timeline } => {

@@ -276,6 +276,10 @@ impl DataDriver {
         Ok(observation)
     }
 
+    pub(crate) async fn abort_transactions(&self, time_limit: Duration) -> Result<(), DriverError> {
+        self.call(Action::AbortTransactions, time_limit).await.map(drop)
+    }
+
     /// Fails for a `Commit` step, which belongs to the ledger.
     pub(crate) async fn run_step(
         &self,

@@ -30,7 +30,7 @@ pub(super) async fn run(mut command: Command, request: &Request) -> Result<Respo
     }
     let output = match run_with_input(command, &[]).await {
         Err(ProgramError::Failed { .. } | ProgramError::FailedWithoutOutput { .. })
-            if matches!(action, Action::Check | Action::Prepare) =>
+            if matches!(action, Action::Check | Action::Prepare | Action::AbortTransactions) =>
         {
             String::new() // these actions are optional
         }

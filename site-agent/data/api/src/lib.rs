@@ -115,6 +115,12 @@ pub trait Driver {
         Ok(())
     }
 
+    /// Rolls back the transactions that would prolong the coming demotion, while the other clients
+    /// still write. Only a shutdown calls this, after `prepare` has failed.
+    async fn abort_transactions(&self) -> Result<()> {
+        Ok(())
+    }
+
     async fn promote(&self, timeline: u32) -> Result<()>;
 
     /// Success proves that the store accepts no writes, and that no cancelled promotion can still

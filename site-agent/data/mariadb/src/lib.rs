@@ -608,6 +608,10 @@ impl Driver for Mariadb {
         wait_until(Duration::from_secs(10), commits_finish).await.map(drop)
     }
 
+    async fn abort_transactions(&self) -> Result<()> {
+        self.with_session(async |session| self.abort_large_transactions(session).await).await
+    }
+
     async fn promote(&self, timeline: u32) -> Result<()> {
         self.with_session(async |session| self.begin_writes(session, timeline).await).await
     }

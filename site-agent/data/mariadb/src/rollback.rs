@@ -1,4 +1,4 @@
-//! Keeps a planned move from rolling a large transaction back (O5).
+//! Keeps a planned handover from rolling a large transaction back (O5).
 //!
 //! A demotion ends the clients' sessions under a lock that stops all writers. It must hold that
 //! lock until their rollbacks are complete.
@@ -9,6 +9,7 @@ use tierce_driver_api::Result;
 use tokio::time::sleep;
 
 use crate::Mariadb;
+use crate::primary::is_not_committing;
 use crate::session::Session;
 
 /// InnoDB undoes about this many rows in a second.
@@ -19,12 +20,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) const LARGE_TRANSACTION_WARNING: &str =
     "a large transaction is open, and its rollback would stop all writers; see innodb_trx";
 
+/// Returns a query for the ids of their sessions.
+fn large_transactions() -> String {
+    format!(
+        "select trx_mysql_thread_id from information_schema.innodb_trx
+        where trx_rows_modified > {MAX_MODIFIED_ROWS} and trx_mysql_thread_id <> 0"
+    )
+}
+
 impl Mariadb {
     pub(crate) async fn refresh_large_transaction(&self, session: &mut Session) -> Result<bool> {
-        let query = format!(
-            "select exists (select 1 from information_schema.innodb_trx
-            where trx_rows_modified > {MAX_MODIFIED_ROWS} and trx_mysql_thread_id <> 0) is_open"
-        );
+        let query = format!("select exists ({}) is_open", large_transactions());
         let is_open = session.run(&[&query]).await?.flag("is_open")?;
         self.process.borrow_mut().has_large_transaction = is_open;
         Ok(is_open)
@@ -38,5 +44,21 @@ impl Mariadb {
             sleep(POLL_INTERVAL).await;
         }
         Ok(has_waited)
+    }
+
+    /// Ends their sessions without a lock, and waits until the rollbacks are nearly complete.
+    pub(crate) async fn abort_large_transactions(&self, session: &mut Session) -> Result<()> {
+        let owners = format!(
+            "{} and {} and id in ({})",
+            self.client_sessions(),
+            is_not_committing(),
+            large_transactions()
+        );
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if !session.kill_sessions(&owners).await? {
+                return Ok(());
+            }
+        }
     }
 }

@@ -100,6 +100,7 @@ pub enum Action {
     Detach,
     Elect,
     Prepare,
+    AbortTransactions,
     Promote {
         timeline: u32,
     },
@@ -139,6 +140,7 @@ impl Action {
             Self::Detach => "detach",
             Self::Elect => "elect",
             Self::Prepare => "prepare",
+            Self::AbortTransactions => "abort-transactions",
             Self::Promote { .. } => "promote",
             Self::Demote(_) => "demote",
             Self::Kill => "kill",

@@ -7,7 +7,9 @@ use tierce_ticket::data::{CopyRole, CopyStep, StoreHealth};
 use tokio::task::JoinSet;
 
 use crate::data::driver::DataDriver;
-use crate::limits::{SHUTDOWN_OBSERVATION_TIMEOUT, SHUTDOWN_PREPARATION_TIMEOUT};
+use crate::limits::{
+    SHUTDOWN_OBSERVATION_TIMEOUT, SHUTDOWN_PREPARATION_TIMEOUT, SHUTDOWN_ROLLBACK_TIMEOUT,
+};
 
 /// Signals belong to the process, and the copy tasks of a node share no state with its main loop.
 static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
@@ -38,6 +40,9 @@ async fn prepare_handover(ticket: String, driver: DataDriver) {
         if let Err(error) = driver.run_step(&CopyStep::Prepare, SHUTDOWN_PREPARATION_TIMEOUT).await
         {
             tracing::info!(%ticket, %error, "the shutdown goes on without its preparation");
+            if let Err(error) = driver.abort_transactions(SHUTDOWN_ROLLBACK_TIMEOUT).await {
+                tracing::warn!(%ticket, %error, "a rollback may delay the handover");
+            }
         }
     }
 }

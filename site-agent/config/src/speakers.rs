@@ -84,6 +84,11 @@ pub enum KeyFileError {
 }
 
 impl RouteConfig {
+    /// True if sites without the ticket announce the route too, with the worst metric.
+    pub fn is_announced_on_standby(&self) -> bool {
+        matches!(self, Self::Bgp(bgp) if bgp.announce_on_standby == Some(true))
+    }
+
     pub fn prefix(&self) -> IpNet {
         let prefixes = match self {
             Self::Bgp(bgp) => &bgp.prefixes,

@@ -101,19 +101,17 @@ fn build_report(
     let routes_in_force = overrides.routes_in_force.get(&ticket.name).cloned();
     let has_pending_routes = routes_in_force.as_ref().is_some_and(|old| *old != ticket.routes());
     for route in routes_in_force.unwrap_or_else(|| ticket.routes()) {
-        let (paths, is_announced_on_standby) = match &route {
+        let is_announced_on_standby = route.is_announced_on_standby();
+        let paths = match &route {
             RouteConfig::Bgp(bgp) => {
                 let path = |peer: &BgpPeerConfig| BgpPath {
                     local_as: bgp.local_as,
                     peer_as: peer.remote_as,
                     policy_checksum: policy_checksum(bgp),
                 };
-                (
-                    bgp.peers.iter().map(path).map(Some).collect(),
-                    bgp.announce_on_standby == Some(true),
-                )
+                bgp.peers.iter().map(path).map(Some).collect()
             }
-            RouteConfig::Ospf(_) | RouteConfig::Router(_) => (vec![None], false),
+            RouteConfig::Ospf(_) | RouteConfig::Router(_) => vec![None],
         };
         let (network, prefix_len) = (route.prefix().addr(), route.prefix().prefix_len());
         for bgp_path in paths {
@@ -291,13 +289,16 @@ impl RemotePrefixes {
 
     /// Returns a site that may lose its clients to `prefix` by longest match, whatever the metrics
     /// are. Each site counts, because it may become the holder before this site hears of that.
-    pub(crate) fn find_outmatched_site(&self, prefix: IpNet) -> Option<&MemberName> {
-        self.0.iter().find(|(_, routes)| is_outmatched(routes, prefix)).map(|(site, _)| site)
+    pub(crate) fn find_site_losing_to(&self, prefix: IpNet) -> Option<&MemberName> {
+        self.0
+            .iter()
+            .find(|(_, routes)| loses_by_longest_match(routes, prefix))
+            .map(|(site, _)| site)
     }
 }
 
 /// A site without any such route may have a wider one in its CIB, or rely on its subnet.
-fn is_outmatched(routes: &BTreeSet<IpNet>, prefix: IpNet) -> bool {
+fn loses_by_longest_match(routes: &BTreeSet<IpNet>, prefix: IpNet) -> bool {
     !routes.iter().any(|route| prefix.contains(route))
 }
 
@@ -322,7 +323,7 @@ fn standby_prefixes(ticket: &Ticket, site: &MemberName) -> impl Iterator<Item = 
 
 /// Explains why the holder must not load `new`: a standby route would attract its clients until
 /// that standby reads the ledger.
-pub(crate) fn find_outmatching_standby(registry: &Registry, new: &Config) -> Option<String> {
+pub(crate) fn find_more_specific_standby(registry: &Registry, new: &Config) -> Option<String> {
     let sites = registry.voting_site_names();
     registry.tickets().find_map(|ticket| {
         let holder = ticket.holder().filter(|grant| grant.site.as_str() == new.site)?.site;
@@ -330,13 +331,13 @@ pub(crate) fn find_outmatching_standby(registry: &Registry, new: &Config) -> Opt
         let routes = new.ticket(ticket.name.as_str())?.routes();
         let after: BTreeSet<IpNet> = routes.iter().map(RouteConfig::prefix).collect();
         // A retired prefix has no clients to attract.
-        let becomes_outmatched = |prefix: &IpNet| {
-            !is_outmatched(&before, *prefix)
-                && is_outmatched(&after, *prefix)
+        let begins_to_win = |prefix: &IpNet| {
+            !loses_by_longest_match(&before, *prefix)
+                && loses_by_longest_match(&after, *prefix)
                 && after.iter().any(|route| route.contains(prefix))
         };
         sites.iter().filter(|site| *site != holder).find_map(|site| {
-            let prefix = standby_prefixes(ticket, site).find(becomes_outmatched)?;
+            let prefix = standby_prefixes(ticket, site).find(begins_to_win)?;
             Some(format!(
                 "the standby route {prefix} at {site} would attract the clients of {}; widen the \
                  prefix there first, or restart this agent if {site} is down",
@@ -356,7 +357,7 @@ pub(crate) fn withheld_standby_route_warning(
     let text = standbys.find_map(|site| {
         let remote = RemotePrefixes::new(ticket, sites, site);
         standby_prefixes(ticket, site).find_map(|prefix| {
-            let other = remote.find_outmatched_site(prefix)?;
+            let other = remote.find_site_losing_to(prefix)?;
             Some(format!(
                 "{site} withholds the standby route of {name}: {prefix} would attract clients \
                  from {other}, whose file lacks that prefix"
@@ -466,7 +467,7 @@ mod tests {
         let wins = |own: &str, other: &[&str]| {
             let routes = other.iter().map(|prefix| prefix.parse().unwrap()).collect();
             let remote = RemotePrefixes(BTreeMap::from([("paris".parse().unwrap(), routes)]));
-            remote.find_outmatched_site(own.parse().unwrap()).is_some()
+            remote.find_site_losing_to(own.parse().unwrap()).is_some()
         };
         let (host, subnet) = ("192.0.2.10/32", "192.0.2.0/24");
         assert!(wins(host, &[subnet]));

@@ -480,7 +480,7 @@ fn bgp_peer_change_closes_old_session_and_withdraws_standby_route() {
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
         let fixture = RunnerFixture::new("off", &ticket(first.local_addr()));
         let site = fixture.start_runner();
-        site.handle.set_remote_prefixes(std::collections::BTreeMap::new());
+        site.handle.set_remote_prefixes(Some(std::collections::BTreeMap::new()));
         wait_for_async("the standby's route", WAIT_TIMEOUT, async || {
             first.best_route(&prefix).is_some()
         })

@@ -32,7 +32,7 @@ use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
 use crate::background_write::write_in_background;
 use crate::duplicates::reject_new_duplicates;
-use crate::endpoint_report::{find_address_conflicts, find_outmatching_standby};
+use crate::endpoint_report::{find_address_conflicts, find_more_specific_standby};
 use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
 use crate::reload::{find_protection_regression, note_reload, reject_second_ospf_speaker};
@@ -347,7 +347,7 @@ async fn reject_new_endpoint_conflict(
     let old = shared.config();
     let conflict = shared.member.inspect(move |member, _| {
         let registry = member.registry()?;
-        if let Some(reason) = find_outmatching_standby(registry, &new) {
+        if let Some(reason) = find_more_specific_standby(registry, &new) {
             return Some(ReloadError::UnsupportedChanges(vec![reason]));
         }
         let known = find_address_conflicts(registry, &old);

@@ -23,7 +23,7 @@ use super::outages::{OutageMonitor, OutageReports};
 use crate::address_claims::{address_owners, find_rival_claims};
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
-use crate::endpoint_report::{EndpointReports, RemotePrefixes, find_missing_endpoints};
+use crate::endpoint_report::{EndpointReports, find_missing_endpoints};
 use crate::health::{self};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
@@ -55,7 +55,6 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     // The log index and the reports at which the ledger was last found up to date. The comparison
     // is skipped until one of them changes.
     let mut last_synced: Option<(LogIndex, HealthReports)> = None;
-    let mut prefixes_read_at = None;
     loop {
         sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         let _ = timeout(HOUSEKEEPING_INTERVAL, shared.health_changed.notified()).await;
@@ -66,18 +65,6 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
             )
         });
         let Some((facts, applied)) = read.await else { return };
-        if applied != prefixes_read_at {
-            let was_read = prefixes_read_at.is_some();
-            let read = shared.member.inspect(move |member, _| {
-                // A prefix may have changed while this agent was down.
-                let registry = member.registry().filter(|_| was_read || member.is_caught_up())?;
-                Some(RemotePrefixes::by_ticket(registry, &member.settings().name))
-            });
-            if let Some(Some(prefixes)) = read.await {
-                shared.runner.set_remote_prefixes(prefixes);
-                prefixes_read_at = applied;
-            }
-        }
         let Some(applied) = applied.filter(|_| facts.is_quorate()) else { continue };
         publish_lapses(&shared).await;
         super::addresses::confirm_withdrawals(&shared).await;

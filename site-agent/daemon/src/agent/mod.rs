@@ -58,6 +58,7 @@ mod site_fencing;
 mod site_file;
 mod site_stop;
 mod standby;
+mod standby_routes;
 mod start_failure;
 mod startup;
 mod ticket_losses;

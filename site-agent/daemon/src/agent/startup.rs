@@ -328,6 +328,7 @@ pub(super) async fn start_agent(
     tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
     tokio::spawn(crate::keys::proposal::maintain_key_list(shared.clone()));
     tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
+    tokio::spawn(super::standby_routes::monitor_remote_prefixes(shared.clone()));
     tokio::spawn(super::shared_services::monitor_shared_services(shared.clone()));
     tokio::spawn(crate::path_mtu::monitor_path_mtus(shared.clone()));
     if let crate::backend::AgentRole::Elected(node) = backend.agent_role() {

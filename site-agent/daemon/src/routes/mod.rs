@@ -70,7 +70,7 @@ pub(crate) struct RouteAnnouncers {
     repair: RouteRepairState,
     /// Marks this agent's routes in FRR.
     owner: Option<String>,
-    /// Keyed by ticket name. `None` until the agent has caught up with the ledger.
+    /// Keyed by ticket name. `None` while the agent may be behind the ledger.
     remote_prefixes: Option<BTreeMap<String, RemotePrefixes>>,
     /// From the last reload.
     pub(crate) preloaded_backends: PreloadedBackends,
@@ -91,13 +91,13 @@ impl RouteAnnouncers {
     pub(crate) fn set_remote_prefixes<'a>(
         &mut self,
         routes: &[(&'a str, &'a RouteConfig)],
-        by_ticket: BTreeMap<String, RemotePrefixes>,
+        by_ticket: Option<BTreeMap<String, RemotePrefixes>>,
     ) -> Vec<(&'a str, &'a RouteConfig)> {
         let before: Vec<_> = routes
             .iter()
             .map(|&(ticket, route)| self.advertisement_without_ticket(ticket, route))
             .collect();
-        self.remote_prefixes = Some(by_ticket);
+        self.remote_prefixes = by_ticket;
         let mut changed = Vec::new();
         for (&(ticket, route), before) in routes.iter().zip(before) {
             if self.advertisement_without_ticket(ticket, route) != before {
@@ -111,13 +111,12 @@ impl RouteAnnouncers {
     /// A standby route only saves time, so it is withheld if it could lead clients to a shut gate.
     fn advertisement_without_ticket(&self, ticket: &str, route: &RouteConfig) -> Advertisement {
         let is_safe = self.remote_prefixes.as_ref().is_some_and(|by_ticket| {
-            by_ticket.get(ticket).and_then(|r| r.find_outmatched_site(route.prefix())).is_none()
+            by_ticket.get(ticket).and_then(|r| r.find_site_losing_to(route.prefix())).is_none()
         });
-        match route {
-            RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) && is_safe => {
-                Advertisement::Standby
-            }
-            _ => Advertisement::Withdrawn,
+        if route.is_announced_on_standby() && is_safe {
+            Advertisement::Standby
+        } else {
+            Advertisement::Withdrawn
         }
     }
 
@@ -357,8 +356,8 @@ mod tests {
         let route = RouteConfig::Bgp(toml::from_str(table).unwrap());
         let (mut all, routes) = (RouteAnnouncers::default(), [("web", &route)]);
         assert_eq!(all.advertisement_without_ticket("web", &route), Advertisement::Withdrawn);
-        assert_eq!(all.set_remote_prefixes(&routes, BTreeMap::new()), routes);
+        assert_eq!(all.set_remote_prefixes(&routes, Some(BTreeMap::new())), routes);
         assert_eq!(all.advertisement_without_ticket("web", &route), Advertisement::Standby);
-        assert!(all.set_remote_prefixes(&routes, BTreeMap::new()).is_empty());
+        assert!(all.set_remote_prefixes(&routes, Some(BTreeMap::new())).is_empty());
     }
 }

@@ -385,7 +385,7 @@ pub(crate) enum RunnerRequest {
     TicketStatus(String, oneshot::Sender<Option<LocalTicketStatus>>),
     Reconfigure(Vec<TicketConfig>, Timing),
     PreloadRouteBackends(PreloadedBackends),
-    SetRemotePrefixes(BTreeMap<String, RemotePrefixes>),
+    SetRemotePrefixes(Option<BTreeMap<String, RemotePrefixes>>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -479,8 +479,8 @@ impl RunnerHandle {
         self.send_request(RunnerRequest::PreloadRouteBackends(backends));
     }
 
-    /// The runner announces no standby route before the first call.
-    pub fn set_remote_prefixes(&self, by_ticket: BTreeMap<String, RemotePrefixes>) {
+    /// The runner announces no standby route before the first call, or after one with `None`.
+    pub fn set_remote_prefixes(&self, by_ticket: Option<BTreeMap<String, RemotePrefixes>>) {
         self.send_request(RunnerRequest::SetRemotePrefixes(by_ticket));
     }
 

@@ -14,7 +14,10 @@ const ROUTE_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 impl RunnerTask {
     /// Corrects the standby routes at once, because the sweep waits for the end of the grace.
-    pub(super) fn apply_remote_prefixes(&mut self, by_ticket: BTreeMap<String, RemotePrefixes>) {
+    pub(super) fn apply_remote_prefixes(
+        &mut self,
+        by_ticket: Option<BTreeMap<String, RemotePrefixes>>,
+    ) {
         let settings = self.tickets.iter().map(|entry| &entry.settings);
         let routes = settings.flat_map(|s| s.routes.iter().map(|route| (s.name.as_str(), route)));
         let routes: Vec<_> = routes.collect();

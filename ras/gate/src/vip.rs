@@ -14,7 +14,7 @@ mod neighbours;
 #[forbid(unsafe_code)]
 pub mod port;
 #[forbid(unsafe_code)]
-pub(crate) mod source_selection;
+pub mod source_selection;
 #[forbid(unsafe_code)]
 mod static_routes;
 #[forbid(unsafe_code)]

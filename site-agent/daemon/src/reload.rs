@@ -3,7 +3,8 @@
 //! An agent on standby refuses what the active agent would refuse, because it may become active,
 //! and because the other nodes get its file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -13,8 +14,11 @@ use tierce_api::query::GetTicket;
 use tierce_cluster::control::{ControlError, call_node_async};
 use tierce_cluster::request::ObserveTickets;
 use tierce_cluster::site_file::SiteFileDigest;
-use tierce_config::{Config, RouteConfig, TicketConfig};
+use tierce_config::{Config, GateMode, RouteConfig, TicketConfig};
 use tierce_executor::protection::ProtectionAssessment;
+use tierce_gate::vip::source_selection::find_preferred_sources;
+use tierce_reconciler::preferred_source_finding;
+use tierce_sys::task::spawn_blocking;
 use tierce_ticket::entry::LossPolicy;
 use tokio::time::Instant;
 
@@ -71,6 +75,26 @@ pub(crate) fn find_protection_regression(
         is_active || (before.resources == ticket.resources && !before.has_freeze_policy());
     planned.inventory.clone_from(&current.inventory);
     in_file.or_else(|| planned.newly_unprotected_finding(current).filter(|_| keeps_inventory))
+}
+
+/// Refuses a new gate for an address that the host sends from. A failed search refuses nothing,
+/// because status repeats it.
+pub(crate) async fn reject_gate_on_host_source(
+    old: &Config,
+    new: &Config,
+) -> Result<(), ReloadError> {
+    let [before, after] = [old, new].map(|config| -> BTreeSet<IpAddr> {
+        let addresses = config.tickets.iter().flat_map(|ticket| &ticket.addresses);
+        addresses.filter(|address| address.gate != GateMode::Off).map(|a| a.ip).collect()
+    });
+    if after.is_subset(&before) {
+        return Ok(());
+    }
+    let sources = spawn_blocking(move || find_preferred_sources(&after)).await;
+    match sources.into_iter().flatten().flatten().find(|ip| !before.contains(ip)) {
+        Some(ip) => Err(ReloadError::AddressConflict(preferred_source_finding(ip))),
+        None => Ok(()),
+    }
 }
 
 /// A ticket keeps its OSPF speaker if it is starting, has an adjacency, or cannot be updated.

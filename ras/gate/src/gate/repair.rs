@@ -74,7 +74,7 @@ impl GateRepairer {
     }
 
     /// Makes the host prefer its own IPv6 addresses to guarded ones as a source. Returns the shut
-    /// IPv4 addresses that it prefers to its own. This may wait for the kernel's routing lock.
+    /// addresses that it still prefers. This may wait for the kernel's routing lock.
     ///
     /// # Errors
     ///

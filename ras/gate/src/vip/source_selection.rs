@@ -2,11 +2,11 @@
 //! which a shut gate would drop.
 //!
 //! An IPv6 address is deprecated. An address label would not do, because it has no effect on a
-//! destination whose label matches no source. An IPv4 address is only reported: to reorder it, we
-//! would have to delete it, which can take the subnet's route away.
+//! destination whose label matches no source. Other addresses are only reported: to reorder an
+//! IPv4 address, we would have to delete it, which can take the subnet's route away.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use nix::errno::Errno;
 
@@ -19,37 +19,91 @@ use crate::netlink::{
 /// The size of `struct ifaddrmsg`.
 const HEADER_LEN: usize = 8;
 
-/// Returns the shut IPv4 addresses that the host prefers to its own.
+/// Only a default route leads to these. They are reserved (RFC 1112, RFC 9637).
+const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1)),
+];
+
+#[derive(Default)]
+struct SourceSurvey {
+    /// The kernel's descriptions of the IPv6 addresses that can be deprecated.
+    replaceable: Vec<Vec<u8>>,
+    /// The host prefers these to its own addresses, and only the operator can change that.
+    preferred: Vec<IpAddr>,
+}
+
+fn survey_sources(
+    socket: &mut NetlinkSocket,
+    gated_ips: &BTreeSet<IpAddr>,
+) -> Result<SourceSurvey, VipError> {
+    let (mut ungated, mut gated) = (Vec::new(), Vec::new());
+    visit_addresses(socket, |address, body| {
+        if address.is_deprecated || address.has_failed_dad {
+            return;
+        }
+        if gated_ips.contains(&address.ip) {
+            gated.push((address, body.to_vec()));
+        } else {
+            ungated.push(address);
+        }
+    })?;
+    let default_sources = DEFAULT_ROUTE_TARGETS.map(find_source);
+    let mut survey = SourceSurvey::default();
+    for (address, body) in gated {
+        let is_default_source = default_sources.contains(&Some(address.ip));
+        let is_preferred_to = |own: &AssignedAddress| {
+            let is_global = own.scope == libc::RT_SCOPE_UNIVERSE;
+            address.is_permanent && address.is_primary_for(own)
+                || is_default_source && is_global && own.ip.is_ipv4() == address.ip.is_ipv4()
+        };
+        // Whoever renews a lifetime would undo the change. Without a substitute in the subnet, the
+        // kernel would take a source from another network.
+        if address.is_permanent && ungated.iter().any(|own| shares_ipv6_subnet(&address, own)) {
+            survey.replaceable.push(body);
+        } else if ungated.iter().any(is_preferred_to) {
+            survey.preferred.push(address.ip);
+        }
+    }
+    Ok(survey)
+}
+
+/// Sends no packet.
+fn find_source(target: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((target, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Returns those of `ips` whose shut gates would drop the host's own connections: a subnet's
+/// primary IPv4 address, or the default route's source.
+///
+/// # Errors
+///
+/// Fails if the addresses cannot be listed.
+pub fn find_preferred_sources(ips: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, VipError> {
+    let mut socket =
+        NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
+    Ok(survey_sources(&mut socket, ips)?.preferred)
+}
+
+/// Returns the shut addresses that the host still prefers to its own.
 pub(crate) fn avoid_as_sources(guarded: &[GuardedAddress]) -> Result<Vec<IpAddr>, VipError> {
     if guarded.is_empty() {
         return Ok(Vec::new());
     }
-    let is_shut: BTreeMap<IpAddr, bool> =
-        guarded.iter().map(|gate| (gate.address, gate.time_until_shut.is_none())).collect();
     let mut socket =
         NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
-    let (mut ungated, mut gated) = (Vec::new(), Vec::new());
-    visit_addresses(&mut socket, |address, body| {
-        if address.is_deprecated || address.has_failed_dad {
-            return;
-        }
-        match is_shut.get(&address.ip) {
-            None => ungated.push(address),
-            Some(&shut) if address.is_permanent => gated.push((address, shut, body.to_vec())),
-            // Whoever renews the lifetime would undo the change.
-            Some(_) => {}
-        }
-    })?;
-    let (mut shut_sources, mut result) = (Vec::new(), Ok(()));
-    for (address, shut, body) in gated {
-        // Without such a substitute, the kernel would take a source from another network.
-        if ungated.iter().any(|own| shares_ipv6_subnet(&address, own)) {
-            result = result.and(deprecate_address(&mut socket, &body));
-        } else if shut && ungated.iter().any(|own| address.is_primary_for(own)) {
-            shut_sources.push(address.ip);
-        }
+    let SourceSurvey { replaceable, mut preferred } =
+        survey_sources(&mut socket, &guarded.iter().map(|gate| gate.address).collect())?;
+    preferred.retain(|ip| guarded.iter().any(|g| g.address == *ip && g.time_until_shut.is_none()));
+    let mut result = Ok(());
+    for body in replaceable {
+        result = result.and(deprecate_address(&mut socket, &body));
     }
-    result.map(|()| shut_sources).map_err(errno_mapper("deprecate the address"))
+    result.map(|()| preferred).map_err(errno_mapper("deprecate the address"))
 }
 
 fn shares_ipv6_subnet(address: &AssignedAddress, other: &AssignedAddress) -> bool {
@@ -111,6 +165,26 @@ mod tests {
             assert!(route.contains(&format!("src {source} ")), "{route}");
         }
         assert_eq!(list_routes().replace(" linkdown", ""), routes);
+    }
+
+    #[test]
+    fn default_routes_source_is_found_until_the_host_has_a_better_one() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&["10.9.0.50/24 valid_lft 90 preferred_lft 90", "fd09::50/64 nodad"]);
+        run_ip("route add default via 10.9.0.254");
+        run_ip("route add default via fd09::254");
+        let ips = ["10.9.0.50", "fd09::50"].map(|ip| ip.parse().unwrap());
+        let preferred = || find_preferred_sources(&ips.into()).unwrap();
+        assert!(preferred().is_empty(), "the host has no other address");
+        run_ip("link set lo up");
+        run_ip("address add 10.8.0.1/32 dev lo");
+        run_ip("address add fd08::1/128 dev lo");
+        assert_eq!(preferred(), ips);
+        run_ip("route change default via 10.9.0.254 src 10.8.0.1");
+        run_ip("address change fd09::50/64 dev v0 preferred_lft 0");
+        assert!(preferred().is_empty());
     }
 
     #[test]

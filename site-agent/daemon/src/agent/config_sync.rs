@@ -35,7 +35,9 @@ use crate::duplicates::reject_new_duplicates;
 use crate::endpoint_report::{find_address_conflicts, find_more_specific_standby};
 use crate::lending::{bind_api, lender_options};
 use crate::limits::{CERTIFICATE_RELOAD_WAIT, MAX_LEDGER_COMMANDS_IN_FLIGHT};
-use crate::reload::{find_protection_regression, note_reload, reject_second_ospf_speaker};
+use crate::reload::{
+    find_protection_regression, note_reload, reject_gate_on_host_source, reject_second_ospf_speaker,
+};
 use crate::report::build_redactor;
 use crate::routes::find_unannounceable_routes;
 use crate::runner::{LocalTicketStatus, RunPhase};
@@ -177,6 +179,7 @@ impl Agent {
         if !refused.is_empty() {
             return Err(ReloadError::UnsupportedChanges(refused));
         }
+        self.renew_while(reject_gate_on_host_source(&old, &new)).await?;
         let tenant = parse_tenant(&new)?;
         let lender = self.shared.runner.lender().clone();
         let api_error = |error| ReloadError::UnsupportedChanges(vec![format!("api: {error}")]);

@@ -24,6 +24,7 @@ use tokio::task::JoinSet;
 use protections::CgroupRepairTarget;
 pub use protections::{DropInRepairTarget, GateRepairTarget};
 use source_selection::SourceSelectionRepairTarget;
+pub use source_selection::preferred_source_finding;
 use unclaimed_gates::UnclaimedGateScan;
 
 /// Leaves 600 ms for the repair itself, so that drift is repaired within one second.

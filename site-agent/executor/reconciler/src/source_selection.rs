@@ -1,5 +1,6 @@
 //! Keeps the host from sending from a gated address, or reports that it does.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -31,14 +32,20 @@ impl RepairTarget for SourceSelectionRepairTarget {
     }
 }
 
+/// Says that the host prefers the service address `ip` to its own, and how to change that.
+pub fn preferred_source_finding(ip: IpAddr) -> Finding {
+    let text = format!("this host sends from {ip}, so a shut gate drops its own connections");
+    let next = if ip.is_ipv4() {
+        remedy!("set {ip} as a /32 with scope host, and as no route's src; check: ip address show")
+    } else {
+        remedy!("set {ip} with preferred_lft 0, and as no route's src; check: ip address show")
+    };
+    Finding::site_fault(text, next)
+}
+
 fn repair_source_selection(repairer: &mut GateRepairer) -> ReconcileReport {
     let fault = match repairer.repair_source_selection() {
-        Ok(shut_sources) => shut_sources.first().map(|ip| {
-            Finding::site_fault(
-                format!("{ip} is a primary address, so its gate drops the host's traffic"),
-                remedy!("set {ip} as a /32, after the host's own address; check: ip address show"),
-            )
-        }),
+        Ok(shut_sources) => shut_sources.first().copied().map(preferred_source_finding),
         Err(error) => Some(Finding::site_fault(
             format!("this host may send from a gated address: {error}"),
             remedy!("ip address show"),

@@ -67,7 +67,7 @@ pub(crate) async fn serve_helper(helper: Helper, listener: Listener) -> Result<(
     let server = Server::new(listener, LIMITS)?;
     let adopter = helper.clone();
     // A failure costs only the order at shutdown, and the next start reports it.
-    spawn_blocking(move || adopter.adopt_units());
+    spawn_blocking(move || adopter.adopt_unit());
     let answer = |mut connection: Connection| async move {
         let request: Request = connection.receive().await.ok()?;
         connection.send(spawn_blocking(move || helper.execute(&request)).await.ok()?).await.ok()

@@ -425,6 +425,7 @@ impl Driver for Patroni {
     }
 
     async fn reconcile(&self) -> Result<()> {
+        self.server().helper.reconcile_unit(true).await;
         let (server, session) = (self.server(), self.session().await?);
         if !server.is_marked_standby() {
             server.mark_standby().await?;
@@ -461,6 +462,7 @@ impl Driver for Patroni {
     }
 
     async fn reconcile_paused(&self) -> Result<()> {
+        self.server().helper.reconcile_unit(true).await;
         let _ = self.reconcile_upstream_role(true).await; // the operator may have stopped Patroni
         Ok(())
     }

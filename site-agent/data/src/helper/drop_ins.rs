@@ -30,12 +30,9 @@ const BLOCK_CONTENT: &str = "\
 ConditionPathExists=!/
 ";
 
-/// systemd has not answered the last check of a unit that may be unsafe. A helper has one unit.
-static IS_VERDICT_UNKNOWN: AtomicBool = AtomicBool::new(false);
-
-fn drop_in_path(root: &str, unit: &ServiceUnit, file: &str) -> Result<PathBuf> {
-    ensure!(!unit.name.contains('/'), "{} is not the name of a unit", unit.name);
-    Ok(Path::new(root).join(format!("{}.d", unit.name)).join(file))
+fn drop_in_path(root: &str, unit_name: &str, file: &str) -> Result<PathBuf> {
+    ensure!(!unit_name.contains('/'), "{unit_name} is not the name of a unit");
+    Ok(Path::new(root).join(format!("{unit_name}.d")).join(file))
 }
 
 /// Returns lines for the section `[Service]`.
@@ -53,7 +50,7 @@ pub(super) fn format_standby_start(start: &StandbyStart) -> String {
 
 /// `content` lasts until a reboot.
 pub(super) fn install_runtime_settings(unit: &ServiceUnit, content: &str) -> Result<()> {
-    let path = drop_in_path(RUNTIME_UNIT_DIR, unit, RUNTIME_FILE)?;
+    let path = drop_in_path(RUNTIME_UNIT_DIR, &unit.name, RUNTIME_FILE)?;
     if write_if_missing(&path, content)? {
         // The file's presence must prove that systemd has loaded it.
         systemctl(&["daemon-reload"]).inspect_err(|_| drop(fs::remove_file(path)))?;
@@ -61,33 +58,42 @@ pub(super) fn install_runtime_settings(unit: &ServiceUnit, content: &str) -> Res
     Ok(())
 }
 
-/// Returns false if the unit may start a writable server.
-pub(super) fn is_safe_to_start(unit: &ServiceUnit) -> Result<bool> {
-    Ok(!IS_VERDICT_UNKNOWN.load(Ordering::Relaxed) && !is_blocked(unit)?)
+/// Like `install_runtime_settings`, but does not wait for a busy systemd.
+pub(super) fn reconcile_runtime_settings(unit_name: &str, content: &str) -> Result<()> {
+    if write_if_missing(&drop_in_path(RUNTIME_UNIT_DIR, unit_name, RUNTIME_FILE)?, content)? {
+        request_daemon_reload();
+    }
+    Ok(())
 }
 
-fn is_blocked(unit: &ServiceUnit) -> Result<bool> {
-    Ok(drop_in_path(RUNTIME_UNIT_DIR, unit, BLOCK_FILE)?.exists())
+pub(super) fn is_blocked(unit: &ServiceUnit) -> Result<bool> {
+    Ok(drop_in_path(RUNTIME_UNIT_DIR, &unit.name, BLOCK_FILE)?.exists())
 }
 
-/// Blocks the unit while neither its options nor the server's own files start a standby.
-pub(super) fn reconcile_boot(unit: &ServiceUnit, is_config_safe: bool) -> Result<()> {
+/// Blocks the unit while neither its options nor the server's own files start a standby. Sets
+/// `is_unverified` while systemd does not say which options it has.
+pub(super) fn reconcile_boot(
+    unit: &ServiceUnit,
+    is_config_safe: bool,
+    is_unverified: &AtomicBool,
+) -> Result<()> {
     let Some(start) = &unit.standby_start else { return Ok(()) };
     let lines = format_standby_start(start);
     let content = format!("# Tierce starts this server as a standby.\n[Service]\n{lines}");
-    let written = write_if_missing(&drop_in_path(PERSISTENT_UNIT_DIR, unit, BOOT_FILE)?, &content);
+    let written =
+        write_if_missing(&drop_in_path(PERSISTENT_UNIT_DIR, &unit.name, BOOT_FILE)?, &content);
     if matches!(written, Ok(true)) {
         request_daemon_reload();
     }
     let properties = (!is_config_safe).then(|| show_start(unit)).transpose();
-    IS_VERDICT_UNKNOWN.store(properties.is_err(), Ordering::Relaxed);
+    is_unverified.store(properties.is_err(), Ordering::Relaxed);
     let is_safe = match properties {
         Ok(properties) => properties.is_none_or(|text| applies_standby_start(&text, start)),
         // A busy systemd changes nothing, and the next call asks again.
         Err(_) => !is_blocked(unit)?,
     };
     let changes = [PERSISTENT_UNIT_DIR, RUNTIME_UNIT_DIR].map(|root| {
-        let path = drop_in_path(root, unit, BLOCK_FILE)?;
+        let path = drop_in_path(root, &unit.name, BLOCK_FILE)?;
         if is_safe {
             Ok(path.exists() && fs::remove_file(path).map(|()| true)?)
         } else {

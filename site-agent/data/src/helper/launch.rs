@@ -4,6 +4,7 @@ use std::env::var;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -73,17 +74,8 @@ impl Helper {
         self.profile.unit.as_ref().filter(|_| has_systemd())
     }
 
-    /// Orders the shutdown of the units that somebody else may have started.
-    pub(crate) fn adopt_units(&self) -> Result<()> {
-        // A drop-in for a unit that does not exist has no effect.
-        for name in self.profile.supporting_units.iter().filter(|_| has_systemd()) {
-            let unit = ServiceUnit {
-                name: (*name).to_owned(),
-                overrides: Vec::new(),
-                standby_start: None,
-            };
-            drop_ins::install_runtime_settings(&unit, &format!("[Unit]\n{SHUTDOWN_ORDER}\n"))?;
-        }
+    /// Orders the shutdown of a unit that somebody else has started.
+    pub(crate) fn adopt_unit(&self) -> Result<()> {
         match self.managed_unit() {
             Some(unit) if self.is_server_running()? => {
                 let content = format!("[Unit]\n{SHUTDOWN_ORDER}\n{IGNORE_ISOLATE}\n");
@@ -94,7 +86,12 @@ impl Helper {
     }
 
     pub(super) fn reconcile_unit(&self, is_config_safe: bool) -> Result<()> {
-        self.managed_unit().map_or(Ok(()), |unit| drop_ins::reconcile_boot(unit, is_config_safe))
+        // A drop-in for a unit that does not exist has no effect.
+        for name in self.profile.supporting_units.iter().filter(|_| has_systemd()) {
+            drop_ins::reconcile_runtime_settings(name, &format!("[Unit]\n{SHUTDOWN_ORDER}\n"))?;
+        }
+        let Some(unit) = self.managed_unit() else { return Ok(()) };
+        drop_ins::reconcile_boot(unit, is_config_safe, &self.is_unit_unverified)
     }
 
     /// Returns false if there is no usable unit.
@@ -106,7 +103,10 @@ impl Helper {
             return Ok(false);
         };
         let show = |property| systemctl(&["show", "--value", "-p", property, "--", &unit.name]);
-        if show("LoadState")? != "loaded" || !drop_ins::is_safe_to_start(unit)? {
+        if show("LoadState")? != "loaded"
+            || self.is_unit_unverified.load(Ordering::Relaxed)
+            || drop_ins::is_blocked(unit)?
+        {
             return Ok(false);
         }
         let has_job_ended = || Ok(show("Job")?.is_empty());

@@ -7,6 +7,8 @@ mod processes;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, to_value};
@@ -23,11 +25,17 @@ use self::processes::ServerMatcher;
 pub(crate) struct Helper {
     pub(crate) profile: Profile,
     pub(crate) account: Account,
+    /// systemd has not answered the last check of a unit that may start a writable server.
+    is_unit_unverified: Arc<AtomicBool>,
 }
 
 impl Helper {
     pub(crate) fn new(profile: Profile) -> Result<Self> {
-        Ok(Self { account: Account::resolve(&profile.user)?, profile })
+        Ok(Self {
+            account: Account::resolve(&profile.user)?,
+            profile,
+            is_unit_unverified: Arc::default(),
+        })
     }
 
     /// Answers the agent directly, so that the store's user cannot forge a list of processes.

@@ -51,7 +51,7 @@ impl<'a> ServerMatcher<'a> {
     }
 
     fn has_argument(&self, pid: i32) -> bool {
-        let Helper { profile, account } = self.helper;
+        let Helper { profile, account, .. } = self.helper;
         let argument = format!(" {}{} ", profile.directory_option, self.directory.display());
         // Anybody can imitate the arguments. A trial's server has them too, but another root.
         read_entry(pid, "cmdline").replace('\0', " ").contains(&argument)

@@ -175,7 +175,7 @@ impl Ticket {
         let size = counted
             .map_or("any".to_owned(), |data| format!("{:#}", data.amount_in_store_unit(count)));
         remedy!(
-            "bring the newest copy back; or, to lose its writes: {}",
+            "if a newer copy exists, bring it back; or, to do without its writes: {}",
             Tierce::TicketsGrantAcceptLoss(&self.name, &to, &size)
         )
     }

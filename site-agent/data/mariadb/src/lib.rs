@@ -609,7 +609,16 @@ impl Driver for Mariadb {
     }
 
     async fn abort_transactions(&self) -> Result<()> {
-        self.with_session(async |session| self.abort_large_transactions(session).await).await
+        const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
+        if self.with_session(async |session| self.abort_large_transactions(session).await).await? {
+            // They have kept `prepare` from waiting for the standby.
+            let has_caught_up = async || {
+                let status = self.with_session(Session::status).await?;
+                Ok(self.measure_catch_up(&status).await.is_none())
+            };
+            wait_until(CATCH_UP_TIMEOUT, has_caught_up).await?;
+        }
+        Ok(())
     }
 
     async fn promote(&self, timeline: u32) -> Result<()> {

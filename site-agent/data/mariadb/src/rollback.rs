@@ -47,18 +47,24 @@ impl Mariadb {
     }
 
     /// Ends their sessions without a lock, and waits until the rollbacks are nearly complete.
-    pub(crate) async fn abort_large_transactions(&self, session: &mut Session) -> Result<()> {
-        let owners = format!(
+    /// Returns false if there were none.
+    ///
+    /// A client's retry is ended as soon as it is large too, but does not prolong the wait.
+    pub(crate) async fn abort_large_transactions(&self, session: &mut Session) -> Result<bool> {
+        let is_owner = format!(
             "{} and {} and id in ({})",
             self.client_sessions(),
             is_not_committing(),
             large_transactions()
         );
-        loop {
+        sleep(POLL_INTERVAL).await;
+        let first_owners = session.find_sessions(&is_owner).await?;
+        let mut owners = first_owners.clone();
+        while owners.iter().any(|id| first_owners.contains(id)) {
+            session.kill_sessions(&is_owner).await?;
             sleep(POLL_INTERVAL).await;
-            if !session.kill_sessions(&owners).await? {
-                return Ok(());
-            }
+            owners = session.find_sessions(&is_owner).await?;
         }
+        Ok(!first_owners.is_empty())
     }
 }

@@ -137,6 +137,7 @@ pub(crate) async fn reload_standby_config(
     if !refused.is_empty() {
         return Err(ReloadError::UnsupportedChanges(refused));
     }
+    reject_gate_on_host_source(old, &new).await?;
     if let AgentRole::Elected(node_socket) = backend.agent_role() {
         reject_unsafe_policies(node_socket, old, &new).await?;
     }

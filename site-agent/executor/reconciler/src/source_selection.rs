@@ -35,11 +35,11 @@ impl RepairTarget for SourceSelectionRepairTarget {
 /// Says that the host prefers the service address `ip` to its own, and how to change that.
 pub fn preferred_source_finding(ip: IpAddr) -> Finding {
     let text = format!("this host sends from {ip}, so a shut gate drops its own connections");
-    let next = if ip.is_ipv4() {
-        remedy!("set {ip} as a /32 with scope host, and as no route's src; check: ip address show")
-    } else {
-        remedy!("set {ip} with preferred_lft 0, and as no route's src; check: ip address show")
-    };
+    let setting = if ip.is_ipv4() { "as a /32" } else { "with preferred_lft 0" };
+    let next = remedy!(
+        "give the interface an address of its own, then set {ip} {setting}, and as no route's \
+         src; check: ip address show"
+    );
     Finding::site_fault(text, next)
 }
 

@@ -1,10 +1,11 @@
 //! The drop-ins of the server's unit. The documentation of the data drivers lists them.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use tierce_driver_api::{ServiceUnit, StandbyStart};
@@ -113,9 +114,12 @@ pub(super) fn reconcile_boot(
     if is_config_safe { Ok(()) } else { written.map(drop) }
 }
 
-/// systemd finishes a slow reload by itself, and a boot needs none.
+/// Waits only briefly. A slow `systemctl` goes on, because it may not have sent its request yet.
 fn request_daemon_reload() {
-    let _ = systemctl_within(RECONCILE_CALL_TIMEOUT, &["daemon-reload"]);
+    let (sender, result) = mpsc::channel();
+    let _ =
+        thread::Builder::new().spawn(move || sender.send(systemctl(&["daemon-reload"])).is_ok());
+    let _ = result.recv_timeout(RECONCILE_CALL_TIMEOUT);
 }
 
 fn show_start(unit: &ServiceUnit) -> Result<String> {

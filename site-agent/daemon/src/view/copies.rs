@@ -412,7 +412,8 @@ impl AgentSnapshot {
         let CopyView { state, detail, .. } = self.copy_view(ticket, data, copy_name);
         let reseed = || remedy!("at {copy_name}: {}", Tierce::TicketsReseed(&name));
         let rewind = || remedy!("at {copy_name}: {}", Tierce::TicketsRewind(&name));
-        let text = format!("the copy of {name} at {copy_name} is {state}: {detail}");
+        let separator = if detail.is_empty() { "" } else { ": " };
+        let text = format!("the copy of {name} at {copy_name} is {state}{separator}{detail}");
         let (cause, text, next) = match state {
             CopyState::Primary if report.primary.as_ref().is_some_and(|lead| lead.stalled) => {
                 let text = format!("commits of {name} wait for a standby that is not there");
@@ -524,6 +525,11 @@ impl AgentSnapshot {
                     .err()?;
                 let text = format!("{copy_name} would not take {name} over ({detail}): {reason}");
                 (Cause::NoFailover, text, remedy!("wait, or check the link between the sites"))
+            }
+            // A server that crashes after each start has no error between two attempts.
+            CopyState::Stopped => {
+                let next = remedy!("wait; if it stops again, read its server's log at {copy_name}");
+                (Cause::StandbyUnfit, text, next)
             }
             _ => (Cause::StandbyUnfit, text, remedy!("wait: {}", Tierce::StatusWatch)),
         };

@@ -74,3 +74,17 @@ fn stuck_copy_is_blamed_on_its_disk_only_without_another_cause() {
         assert_eq!(finding.remedy.contains("disk"), error.is_none(), "{finding:?}");
     }
 }
+
+#[test]
+fn standby_that_has_stopped_without_an_error_points_to_its_log() {
+    let mut fixture = ViewFixture::new();
+    fixture.grant_web_ticket(fixture.paris_session);
+    let mut ticket = fixture.snapshot.member_state.ticket("web").unwrap().clone();
+    let mut data = ReplicationState::default();
+    let rome = CopyName::from(&member_name("rome"));
+    data.copies.entry(rome).or_default().report.role = CopyRole::Stopped;
+    ticket.data = Some(data.into());
+    let findings = fixture.snapshot.copy_findings(&ticket);
+    let finding = findings.iter().find(|f| f.text.ends_with("at rome is stopped")).unwrap();
+    assert!(finding.remedy.contains("its server's log at rome"), "{finding:?}");
+}

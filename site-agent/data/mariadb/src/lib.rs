@@ -482,10 +482,11 @@ impl Driver for Mariadb {
             // This comes first, because the rest fails if the driver has lost privileges.
             let root = Box::pin(self.reconcile_root(session, false)).await;
             session.run(&[RESTORE_DURABILITY]).await?;
-            let is_blocked = primary::has_backup_wait(session).await.unwrap_or(false);
+            let status = self.read_status(session).await?;
+            let is_blocked =
+                !status.is_read_only && primary::has_backup_wait(session).await.unwrap_or(false);
             let count = self.process.borrow().backup_wait_count.saturating_add(1);
             self.process.borrow_mut().backup_wait_count = if is_blocked { count } else { 0 };
-            let status = self.read_status(session).await?;
             if status.is_read_only {
                 session.stop_appliers(&status.foreign_connections).await?;
             } else {

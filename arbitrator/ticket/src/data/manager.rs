@@ -182,6 +182,17 @@ impl CopyManager {
         if data.is_paused(context.local_copy) {
             return self.standby_report_step(context);
         }
+        if observation.needs_seed
+            && matches!(observation.role, CopyRole::Stopped | CopyRole::Starting)
+            && self.rejoin_policy == RejoinPolicy::Reseed
+            && context.intent == ServiceIntent::StandBy
+            && let Some(primary) = context.live_primary()
+            && primary != context.local_copy
+            // This copy may then have the only true end of the log (D10).
+            && !data.copies[primary].tainted
+        {
+            return Some(CopyStep::Seed(primary.clone()));
+        }
         if observation.role == CopyRole::Stopped {
             return Some(CopyStep::Start);
         }

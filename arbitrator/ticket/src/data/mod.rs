@@ -134,7 +134,7 @@ pub struct CopyReport {
     pub streaming: bool,
     /// The random part of the standby's name (O4).
     pub standby_id: Option<StandbyId>,
-    /// The primary has discarded log that this standby needs.
+    /// The primary has discarded log that this standby needs, or its files are damaged.
     pub needs_seed: bool,
     pub freshness: Freshness,
     /// With [`Unit::Time`], the Unix time in seconds at which a loss would begin.

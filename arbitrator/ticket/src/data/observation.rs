@@ -160,7 +160,8 @@ pub struct StoreObservation {
     pub streaming: bool,
     /// Standby only: the random part of the name under which it connects to its upstream (O4).
     pub standby_id: Option<StandbyId>,
-    /// Standby only: `upstream` has discarded log that this copy needs, so only a seed helps.
+    /// Only a seed helps: `upstream` has discarded log that this standby needs, or a stopped or
+    /// starting server cannot load its files.
     pub needs_seed: bool,
     /// Standby only: an offset that the copy has acknowledged, but can no longer reach (O4).
     pub lost_offset: Option<u64>,

@@ -19,6 +19,9 @@ pub(crate) struct ConfigFiles {
     /// By canonical path.
     texts: BTreeMap<PathBuf, String>,
     pub(crate) enables_aof: bool,
+    /// Empty for the standard output.
+    pub(crate) log_file: String,
+    pub(crate) omits_notices: bool,
 }
 
 impl ConfigFiles {
@@ -42,6 +45,10 @@ impl ConfigFiles {
             let value = |name| Some(find_directive(line, &[name])?.trim_matches(['"', '\'']));
             if let Some(value) = value("appendonly") {
                 self.enables_aof = value.eq_ignore_ascii_case("yes");
+            } else if let Some(name) = value("logfile") {
+                name.clone_into(&mut self.log_file);
+            } else if let Some(level) = value("loglevel") {
+                self.omits_notices = matches!(&*level.to_lowercase(), "warning" | "nothing");
             } else if let Some(name) = value("include")
                 && let Ok(paths) = glob::glob(&directory.join(name).to_string_lossy())
             {

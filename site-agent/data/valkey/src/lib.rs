@@ -2,10 +2,10 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
-mod clean_shutdown;
 mod config_files;
 mod replication;
 mod scripts;
+mod server_log;
 mod session;
 mod settings;
 mod setup;
@@ -36,6 +36,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::config_files::ConfigFiles;
 use crate::scripts::SCRIPT_WARNING;
+use crate::server_log::{DAMAGED_AOF_PROBLEM, OUTPUT_FILE};
 use crate::session::{Session, command, is_busy, is_not_listening, is_running_script};
 use crate::settings::{FOLLOW_NOBODY, Settings, restore_boot_rule, starts_as_standby};
 pub use crate::setup::set_up;
@@ -337,6 +338,12 @@ impl Driver for Valkey {
             }
             Err(error) => return Err(error),
         }
+        if matches!(observation.role, CopyRole::Stopped | CopyRole::Starting)
+            && self.has_damaged_aof().await
+        {
+            observation.needs_seed = true;
+            observation.problem = Some(DAMAGED_AOF_PROBLEM.to_owned());
+        }
         Ok(observation)
     }
 
@@ -414,7 +421,7 @@ impl Driver for Valkey {
         let mut server = Command::new(self.settings.program("server"));
         // Without cgroups, the guard spares a demoted server only if it has this variable.
         server.args(self.settings.server_arguments("no")).env("TIERCE_IN_MEMORY", "1");
-        let log = self.settings.directory.join("tierce.log");
+        let log = self.settings.directory.join(OUTPUT_FILE);
         self.reconcile_unit().await;
         self.helper.start_server(server, &log).await?;
         let answers = async || Ok(self.query_local().await.is_ok());

@@ -222,6 +222,18 @@ impl Valkey {
     pub(crate) async fn replace_copy(&self, source: &Peer) -> Result<Option<PathBuf>> {
         self.connect_to_primary(source).await?;
         let mut saved = None;
+        let result = self.save_and_transfer(source, &mut saved).await;
+        match &saved {
+            // The next attempt may find nothing to save, and would name no folder.
+            Some(folder) => {
+                result.with_context(|| format!("its old copy is saved in {}", folder.display()))?;
+            }
+            None => result?,
+        }
+        Ok(saved)
+    }
+
+    async fn save_and_transfer(&self, source: &Peer, saved: &mut Option<PathBuf>) -> Result<()> {
         let has_exited = async || Ok(!self.is_running().await?);
         if self.start_and_load().await.is_err() && wait_until(EXIT_TIMEOUT, has_exited).await? {
             // Its files may be damaged.
@@ -237,10 +249,9 @@ impl Valkey {
         let (session, status) = self.query_local().await?;
         ensure!(status.role != CopyRole::Starting, "it is still loading its data");
         if status.has_data {
-            saved = Some(self.save_copy(&session, &status).await?);
+            *saved = Some(self.save_copy(&session, &status).await?);
         }
-        self.transfer_snapshot(&session, &self.connect_to_primary(source).await?).await?;
-        Ok(saved)
+        self.transfer_snapshot(&session, &self.connect_to_primary(source).await?).await
     }
 
     /// The server keeps its data until it has received the primary's whole snapshot.

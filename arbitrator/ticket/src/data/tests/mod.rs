@@ -651,6 +651,25 @@ fn only_the_reseed_policy_replaces_a_standby_whose_log_is_gone() {
 }
 
 #[test]
+fn only_the_reseed_policy_replaces_a_copy_that_cannot_load_its_files() {
+    let role = CopyRole::Stopped;
+    let damaged = StoreObservation { role, needs_seed: true, ..StoreObservation::default() };
+    for (copy, policy, is_primary_tainted, expected) in [
+        ("b", RejoinPolicy::Ask, false, CopyStep::Start),
+        ("b", RejoinPolicy::Reseed, false, CopyStep::Seed(parse_name("a"))),
+        ("b", RejoinPolicy::Reseed, true, CopyStep::Start),
+        ("a", RejoinPolicy::Reseed, false, CopyStep::Start),
+    ] {
+        let (mut fixture, _) = synchronous_fixture(&parse_name("b"));
+        let primary: CopyName = parse_name("a");
+        fixture.0.copies.get_mut(&primary).unwrap().tainted = is_primary_tainted;
+        let mut manager = CopyManager::default();
+        manager.rejoin_policy = policy;
+        assert_eq!(next_driver_step(&mut fixture, &mut manager, copy, &damaged), Some(expected));
+    }
+}
+
+#[test]
 fn paused_copy_is_demoted_but_neither_started_nor_promoted() {
     let (mut fixture, primary) = synchronous_fixture(&parse_name("b"));
     let stopped = StoreObservation { role: CopyRole::Stopped, ..StoreObservation::default() };

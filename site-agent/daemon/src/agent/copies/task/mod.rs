@@ -297,6 +297,9 @@ impl CopyTask {
             Arc::ptr_eq(&config, &self.host.config()).then_some(())?;
             self.update_promotion_rank(&snapshot, &observation);
             let mut step = self.query_manager(&snapshot, &observation, CopyManager::next_step);
+            step.take_if(|step| {
+                stays_stopped && matches!(step, CopyStep::Start | CopyStep::Seed(_))
+            });
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
                 let failure = self.rejoin_failure.as_ref();
                 let Some(failure) = failure.filter(|f| f.failed_at.elapsed() < f.retry_delay)
@@ -311,7 +314,6 @@ impl CopyTask {
             // position report that the move needs.
             let follows = observation.upstream.clone().map(CopyStep::Follow);
             step = step.filter(|step| !snapshot.facts.is_moving || follows.as_ref() != Some(step));
-            step = step.filter(|step| !stays_stopped || *step != CopyStep::Start);
             step = step.filter(|step| !attempted_steps.contains(&discriminant(step)));
             if step.is_none() && observation.role != CopyRole::Primary {
                 step = self.query_manager(&snapshot, &observation, |manager, context| {

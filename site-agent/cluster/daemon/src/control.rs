@@ -311,16 +311,18 @@ async fn hold_tickets(
     handle: &NodeHandle,
     HoldTickets(leases): HoldTickets,
 ) -> Result<(), NodeError> {
+    let mut result = Ok(());
     for lease in leases {
         let ticket = lease.ticket.clone();
-        submit_change(handle, |ack| NodeCommand::HoldTicket(lease, ack)).await.map_err(
-            |error| match error {
-                NodeError::ChangeRefused(reason) => NodeError::LeaseRefused(ticket, reason),
-                other => other,
-            },
-        )?;
+        match submit_change(handle, |ack| NodeCommand::HoldTicket(lease, ack)).await {
+            // The other tickets still need their leases.
+            Err(NodeError::ChangeRefused(reason)) => {
+                result = result.and(Err(NodeError::LeaseRefused(ticket, reason)));
+            }
+            other => other?,
+        }
     }
-    Ok(())
+    result
 }
 
 /// Applies a settings file to the running node.

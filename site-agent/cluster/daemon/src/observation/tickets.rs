@@ -28,6 +28,9 @@ pub struct ServiceState {
     pub is_granted: bool,
     /// No resource may run under a ticket on standby, even if it is granted.
     pub is_standby: bool,
+    /// The nodes have finished the release of the ticket's current term, and refuse to renew it.
+    #[serde(default)]
+    pub is_released: bool,
     pub has_dependents: bool,
     /// The resources that depend on the ticket may run on this node.
     pub may_run_locally: bool,
@@ -80,6 +83,7 @@ struct TicketDependent {
 struct TicketFlags {
     is_granted: bool,
     is_standby: bool,
+    is_released: bool,
 }
 
 /// Returns the id of each resource in the ticket's `rsc_ticket` constraints, with its role if one
@@ -149,6 +153,7 @@ pub fn compute_plan_and_service_states<'a>(
         let mut state = ServiceState {
             is_granted: flags.is_granted,
             is_standby: flags.is_standby,
+            is_released: flags.is_released,
             has_dependents,
             stop_timeout: stop_timeouts.get(&ticket).copied().unwrap_or_default(),
             ..service_state_from_dependents(&plan, &resources, &facts)
@@ -189,8 +194,15 @@ fn collect_ticket_dependents(doc: &Document, ticket: &str) -> Vec<TicketDependen
 fn ticket_flags(doc: &Document, ticket: &str) -> TicketFlags {
     let tickets = doc.root().child("status").and_then(|status| status.child("tickets"));
     let state = tickets.and_then(|t| t.children().find(|t| t.id() == Some(ticket)));
-    let is_set = |name| state.and_then(|state| state.attr(name)) == Some("true");
-    TicketFlags { is_granted: is_set("granted"), is_standby: is_set("standby") }
+    let attribute = |name| state?.attr(name);
+    let is_set = |name| attribute(name) == Some("true");
+    TicketFlags {
+        is_granted: is_set("granted"),
+        is_standby: is_set("standby"),
+        is_released: attribute("released").is_some_and(|term| Some(term) == attribute("term"))
+            && !is_set("granted")
+            && !is_set("releasing"),
+    }
 }
 
 /// Sums each resource's fail counts since its last cleanup, over all nodes.

@@ -147,9 +147,13 @@ impl SiteBackend for NativeCluster {
         self.grant_leases_to_nodes(running, CLUSTER_REQUEST_TIMEOUT).await
     }
 
-    /// Unlike with Pacemaker, there are no manual grants or revocations to correct, because the
-    /// nodes accept tickets only from the active agent.
+    /// A node that thaws can deliver the release of its former active agent, or of that agent's
+    /// guard, after this agent has adopted the ticket. Only a new start reopens the term.
     fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<CorrectiveAction> {
+        if state.is_released {
+            let note = "a node has released the ticket, but this site holds it: it starts again";
+            return Some(CorrectiveAction::Reprobe(Some(note.to_owned())));
+        }
         let stranded =
             (state.is_granted && state.is_stuck_down).then_some(CorrectiveAction::GiveUpIfBlocked);
         state.failure_reason.clone().map(CorrectiveAction::GiveUp).or(stranded)
@@ -255,6 +259,10 @@ async fn wait_for_start(
             }
             Ok(ServiceState { failure_reason: Some(reason), .. }) => {
                 return Err(BackendError::Unstartable(reason));
+            }
+            // Only a new start reopens the term.
+            Ok(ServiceState { is_released: true, .. }) => {
+                return Err(BackendError::ServiceDown("a node has released the ticket".to_owned()));
             }
             Ok(ServiceState {
                 is_granted: true, in_transition: false, idle_finding: None, ..

@@ -528,7 +528,11 @@ pub(super) fn run_random_faults(
     let Some(workload) = &fixture.workload else { return Ok(()) };
     eprintln!("  final checks at {:.0?}", started_at.elapsed());
     workload.run_at_client("report")?;
-    workload.run_at_client("restore").context("restoring the first backup")
+    let restored = workload.run_at_client("restore").context("restoring the first backup");
+    if restored.is_err() {
+        eprintln!("    the logs are in {}", fixture.preserve_logs()?.display());
+    }
+    restored
 }
 
 /// Draws without replacement, and starts over when all items have been drawn.

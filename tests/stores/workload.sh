@@ -71,7 +71,7 @@ report() {
 # Tells a hole in the archive from a stalled archiver.
 describe_archive() {
 	echo "the last rows are in $1; the archive has:"
-	find "$WORKLOAD"/repository/archive/db/*/ -type f -printf '%f\n' | cut -d- -f1 | sort | xargs -n 4
+	find "$WORKLOAD"/repository/archive/db/*/ -type f -printf '%.24f\n' | sort | xargs -n 4
 	echo "the primary's archiver, its marks, and the test's own files:"
 	sql 'select * from pg_stat_archiver' "$primary"
 	sql 'select name from pg_ls_archive_statusdir() order by 1' "$primary" | xargs -n 3
@@ -98,6 +98,7 @@ restore() {
 		position=$(sql 'select pg_last_wal_replay_lsn()' -p 5499) || position=stopped
 		[ "$position" = "$earlier" ] || earlier=$position deadline=$((SECONDS + 60))
 		if ((SECONDS > deadline)); then
+			echo "the restore has $(sql "$query" -p 5499) of $expected rows" >&2
 			describe_archive "$segment" >&2 || true
 			tail "$copy.log" >&2
 			return 1

@@ -116,6 +116,29 @@ fn pgbackrest_recovers_across_a_move_during_which_the_archive_hung() {
 
 #[test]
 #[ignore = "a minute"]
+fn former_primary_archives_a_segment_whose_mark_a_power_loss_has_erased() {
+    let Some(mut scenario) = ReplicationScenario::start("postgresql", SYNCHRONOUS) else { return };
+    let push = "[ ! -e ../outage ] && gzip -1 <%p >../%f.new && mv ../%f.new ../%f.gz";
+    scenario.restart_with(&[("archive_mode", "on"), ("archive_command", push)]);
+    scenario.run_as_postgres(PARIS, "touch outage");
+    scenario.wait_for_acked_writes(PARIS);
+    let segment = scenario.run_database_statement(PARIS, "select pg_walfile_name(pg_switch_wal())");
+    let segment = segment.trim();
+    scenario.wait_for_acked_writes(PARIS);
+    let erase = format!("rm $DATA/pg_wal/archive_status/{segment}.ready && sync -f $DATA");
+    scenario.run_shell(PARIS, &erase).unwrap();
+    scenario.cluster.power_off(PARIS);
+    scenario.wait_for_acked_writes(ROME);
+    scenario.run_as_postgres(ROME, "rm outage");
+    scenario.power_on(PARIS).unwrap();
+    scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
+    scenario.wait_until(ROME, "the segment is archived", || {
+        scenario.run_shell(ROME, &format!("test -e $DATA/../{segment}.gz")).ok()
+    });
+}
+
+#[test]
+#[ignore = "a minute"]
 fn standby_beyond_its_slot_reads_the_archive_or_is_reseeded() {
     let Some(mut scenario) = ReplicationScenario::start("postgresql", SYNCHRONOUS) else { return };
     let edit = r#"s/^params = {/& wal-keep-size = "16MB", slot-keep-size = "32MB",/"#;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tierce_driver_api::helper::FileChange;
 use tierce_driver_api::tools::{blocking, write_file};
-use tierce_driver_api::{Context as _, HelperClient, Result, ensure};
+use tierce_driver_api::{Context as _, Result, ensure};
 use tierce_sys::fs::{AtomicWrite, rename_durably, sync_dir};
 use tierce_sys::process::ProgramRunner;
 use tokio::task::JoinHandle;
@@ -20,9 +20,10 @@ use tokio::time::timeout;
 
 use crate::Postgresql;
 use crate::conf_file::Configuration;
-use crate::lsn::history_file;
+use crate::lsn::{Lsn, history_file};
 use crate::observe::ServerStatus;
 use crate::server::{LocalServer, available_bytes, list_stems, remove_file};
+use crate::wal_scan::WalScan;
 
 /// An archive that was lost with the primary's site delays a promotion by this much.
 const HISTORY_LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -35,8 +36,7 @@ const RECEIVED_TIMELINE_FILE: &str = "tierce.received-timeline";
 
 #[derive(Clone, Debug)]
 pub struct Archive {
-    helper: HelperClient,
-    data_dir: PathBuf,
+    server: LocalServer,
     /// Has the layout of `pg_wal`, because pgBackRest reads `archive_status` beside a segment.
     spool: PathBuf,
     pub(crate) is_enabled: bool,
@@ -131,8 +131,7 @@ impl Archive {
     fn new(server: &LocalServer, configuration: &Configuration) -> Self {
         let command = configuration.get("archive_command").filter(|command| !command.is_empty());
         Self {
-            helper: server.helper.clone(),
-            data_dir: server.directory.clone(),
+            server: server.clone(),
             spool: server.beside("unarchived"),
             is_enabled: configuration.get("archive_mode").is_some()
                 && configuration.flag("archive_mode") != Some(false),
@@ -147,17 +146,20 @@ impl Archive {
     /// The copy has no backlog up to this timeline. A segment that waits there is from a run
     /// outside of standby mode, and would take the name of the primary's (D10).
     fn last_foreign_timeline(&self) -> Result<u32> {
-        let received = read_received_timeline(&self.data_dir.join(RECEIVED_TIMELINE_FILE))?;
+        let received = read_received_timeline(&self.server.directory.join(RECEIVED_TIMELINE_FILE))?;
         Ok(received.max(self.backup_timeline).unwrap_or(0))
     }
 
     /// A promotion need not undo this, because it begins a later timeline.
     async fn record_received_timeline(&self, timeline: u32) -> Result<()> {
-        let is_recorded = self.last_foreign_timeline().is_ok_and(|last| timeline <= last);
-        if is_recorded || !self.list_own_backlog()?.is_empty() {
+        if self.last_foreign_timeline().is_ok_and(|last| timeline <= last) {
             return Ok(());
         }
-        let path = self.data_dir.join(RECEIVED_TIMELINE_FILE);
+        self.clone().exclude_timeline(timeline).restore_lost_marks().await?;
+        if !self.list_own_backlog()?.is_empty() {
+            return Ok(());
+        }
+        let path = self.server.directory.join(RECEIVED_TIMELINE_FILE);
         // A backup may read the data directory as a member of its group.
         let write = AtomicWrite::durable().keep_permissions();
         blocking(move || Ok(write.write(&path, timeline.to_string())?)).await
@@ -176,14 +178,14 @@ impl Archive {
     }
 
     pub(crate) fn wal_dir(&self) -> PathBuf {
-        self.data_dir.join("pg_wal")
+        self.server.directory.join("pg_wal")
     }
 
     async fn run(&self, template: &str, file: &str, path: &Path) -> Result<bool> {
         let line = expand_command(template, file, &path.to_string_lossy());
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(format!("umask 077; {line}"));
-        shell.current_dir(&self.data_dir).env("PGDATA", &self.data_dir);
+        shell.current_dir(&self.server.directory).env("PGDATA", &self.server.directory);
         Ok(ProgramRunner::new(COMMAND_TIMEOUT).output(&mut shell).await?.status.success())
     }
 
@@ -192,7 +194,7 @@ impl Archive {
         let Some(command) = &self.restore_command else { return false };
         // Backups skip a name with this beginning.
         let relative = &PathBuf::from(format!("pg_wal/pgsql_tmp.tierce.{file}.tmp"));
-        let target = self.data_dir.join(relative);
+        let target = self.server.directory.join(relative);
         let _ = remove_file(&target).await;
         let is_found = self.run(command, file, relative).await.unwrap_or(false) && target.exists();
         let _ = remove_file(&target).await;
@@ -263,11 +265,46 @@ impl Archive {
         Ok(Some(format!("log in {place} waits for the archive; check archive_command")))
     }
 
-    /// Copies the backlog of a former primary into the spool.
+    /// PostgreSQL does not sync the mark of a finished segment, so a power loss can erase it. Only
+    /// a primary creates it again; a standby would recycle the segment.
+    async fn restore_lost_marks(&self) -> Result<()> {
+        if !self.is_primary_only {
+            return Ok(());
+        }
+        let (wal_dir, excluded_timeline) = (self.wal_dir(), self.excluded_timeline);
+        let layout = self.server.control_data().await?.wal_layout;
+        // If that record is damaged, the backlog waits for the operator.
+        let last_foreign = self.last_foreign_timeline().unwrap_or(0);
+        blocking(move || {
+            for file in list_stems(&wal_dir, "")? {
+                let [ready, done] = ["ready", "done"].map(|s| status_file(&wal_dir, &file, s));
+                if let Some((timeline, start)) =
+                    Lsn::from_segment_file(&file, layout.segment_size.get())
+                    && timeline > last_foreign
+                    && Some(timeline) != excluded_timeline
+                    && !ready.exists()
+                    && !done.exists()
+                    && WalScan::starting_at(wal_dir.clone(), layout, timeline, start)
+                        .is_segment_finished()
+                {
+                    fs::File::create(ready)?;
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Copies the backlog of a former primary into the spool, before a rewind or a seed.
     pub async fn save_backlog(&self) -> Result<()> {
+        let restored = self.restore_lost_marks().await;
+        self.spool_backlog().await.and(restored)
+    }
+
+    async fn spool_backlog(&self) -> Result<()> {
         for file in self.server_backlog()? {
             let (wal_dir, spool) = (self.wal_dir(), self.spool.clone());
-            self.helper.change_file(FileChange::CreateDir(spool.clone(), 0o700)).await?;
+            self.server.helper.change_file(FileChange::CreateDir(spool.clone(), 0o700)).await?;
             let save = blocking(move || {
                 let status_dir = spool.join("archive_status");
                 fs::create_dir_all(&status_dir)?;
@@ -304,7 +341,7 @@ impl Archive {
         if ready.exists() {
             return Ok(());
         }
-        self.helper.change_file(FileChange::CreateDir(self.spool.clone(), 0o700)).await?;
+        self.server.helper.change_file(FileChange::CreateDir(self.spool.clone(), 0o700)).await?;
         tokio::fs::create_dir_all(self.spool.join("archive_status")).await?;
         write_file(&self.spool.join(file), content).await?;
         write_file(&ready, "").await
@@ -319,7 +356,7 @@ impl Archive {
 
     /// Archives the spool, and at a standby also what has not fitted into it.
     pub(crate) async fn drain(self, is_standby: bool) -> Result<()> {
-        let has_overflow = is_standby && self.save_backlog().await.is_err();
+        let has_overflow = is_standby && self.spool_backlog().await.is_err();
         let command = self.archive_command.as_ref().context("there is no archive_command")?;
         // A file that the shutdown has left half archived may fail for good, so try the others too.
         for file in list_backlog(&self.spool)? {

@@ -184,6 +184,33 @@ impl WalScan {
         (record_kind(&previous) == SWITCH).then_some(end + 1..segment_end)
     }
 
+    /// True if intact records fill the segment at whose first byte the scan starts.
+    pub(crate) fn is_segment_finished(&mut self) -> bool {
+        let WalLayout { page_size, segment_size, .. } = self.layout;
+        let segment_end = self.end + segment_size.get();
+        for page_start in (self.end..segment_end).step_by(page_size.get() as usize) {
+            if !matches!(self.read_page(page_start), Ok(Some(_))) {
+                return false;
+            }
+            let first_record = self.find_first_record_offset(page_start);
+            if let Some(offset) = first_record.filter(|at| *at < page_start + page_size.get()) {
+                return self.do_records_span(offset..segment_end);
+            }
+        }
+        // The segment lies within one record, or its timeline begins on its last page.
+        matches!(self.read_page(segment_end), Ok(Some(_)))
+    }
+
+    fn do_records_span(&mut self, Range { start: mut offset, end: limit }: Range<u64>) -> bool {
+        while let Ok(Some((start, end, record))) = self.read_record(offset) {
+            if end >= limit || record_kind(&record) == SWITCH {
+                return true;
+            }
+            (self.previous, offset) = (Some(start), end);
+        }
+        false
+    }
+
     fn header_bytes(&self, page_start: u64) -> u64 {
         let is_first = page_start % self.layout.segment_size == 0;
         let header = if is_first { SEGMENT_HEADER_BYTES } else { PAGE_HEADER_BYTES };
@@ -377,6 +404,23 @@ mod tests {
         let find = |start| log.read_from(start, |scan| Ok(scan.find_preceding_padding()));
         assert_eq!(find(Lsn(log.previous)), Some(switch_end.0 + 1..SEGMENT_BYTES as u64));
         assert_eq!(find(switch_start), None);
+    }
+
+    #[test]
+    fn segment_is_finished_by_a_switch_or_by_records_up_to_its_end() {
+        let is_finished = |log: &Log, index: usize| {
+            let start = Lsn((index * SEGMENT_BYTES) as u64);
+            log.read_from(start, |scan| Ok(scan.is_segment_finished()))
+        };
+        let mut log = Log::default();
+        log.append(INSERT, &[1; 300]);
+        assert!(!is_finished(&log, 0));
+        log.append(INSERT, &[1; 2 * SEGMENT_BYTES]);
+        assert_eq!([0, 1, 2, 3].map(|index| is_finished(&log, index)), [true, true, false, false]);
+        log.append(SWITCH, &[]);
+        assert!(is_finished(&log, 2));
+        log.bytes[200] ^= 1;
+        assert!(!is_finished(&log, 0));
     }
 
     #[test]

@@ -38,7 +38,7 @@ use tierce_driver_api::{
 use tierce_postgresql::archive::{Archive, ArchiveTask};
 use tierce_postgresql::control::{ClusterState, PostmasterStatus};
 use tierce_postgresql::observe::{ServerStatus, StatusReader};
-use tierce_postgresql::remote::{AccessMode, RemoteServer, SystemIdentity};
+use tierce_postgresql::remote::{AccessMode, RemoteServer};
 use tierce_postgresql::server::{LocalServer, NO_TICKET};
 use tierce_postgresql::session::Session;
 use tierce_postgresql::{fallback, prepare, rejoin, synchronous, tls_key};
@@ -681,17 +681,18 @@ impl Driver for Patroni {
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         self.directory.ensure_can_hide()?;
         let (server, remote) = (self.server(), self.remote_server(&source.address)?);
-        let SystemIdentity { system_id, timeline, .. } = remote.identify(&server).await?;
+        let identity = remote.identify(&server).await?;
         let status: Value = self.rest_client(REQUEST_TIMEOUT)?.get_with_retries("/patroni").await?;
         // Patroni exits if the data directory does not match the identifier in etcd.
+        let known_id = status["database_system_identifier"].as_str();
         ensure!(
-            status["database_system_identifier"].as_str().is_none_or(|known| known == system_id),
+            known_id.is_none_or(|known| known == identity.system_id),
             "this Patroni cluster has another database; stop Patroni, type patronictl remove, \
              move {} away, and start Patroni as a standby cluster",
             server.home.display()
         );
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
+        let _ = async { self.archive()?.save_backlog_before_seed(&identity).await }.await;
         let main_file = self.server_config_file(&server.home)?;
         let saved = rejoin::seed(&server, &remote, &self.directory, &main_file).await?;
         self.start_rejoined(source).await;

@@ -3,7 +3,7 @@
 //! A standby does not archive, and recycles what it had left to archive as a primary. So the driver
 //! copies that backlog into a spool, and runs `archive_command` itself.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ use crate::Postgresql;
 use crate::conf_file::Configuration;
 use crate::lsn::{Lsn, history_file};
 use crate::observe::ServerStatus;
+use crate::remote::SystemIdentity;
 use crate::server::{LocalServer, available_bytes, list_stems, remove_file};
 use crate::wal_scan::WalScan;
 
@@ -62,22 +63,33 @@ impl Postgresql {
 
 /// Archives a former primary's backlog in the background.
 #[derive(Debug, Default)]
-pub struct ArchiveTask(RefCell<Option<JoinHandle<Result<()>>>>);
+pub struct ArchiveTask {
+    task: RefCell<Option<JoinHandle<Result<()>>>>,
+    /// The primary's timeline at the last repair of the status files.
+    repaired_timeline: Cell<u32>,
+}
 
 impl ArchiveTask {
     /// # Errors
     ///
-    /// Fails if the backlog cannot be listed, or the received timeline cannot be saved.
+    /// Fails if the backlog cannot be listed, or a status file or the received timeline cannot be
+    /// saved.
     pub async fn start_if_needed(&self, archive: Archive, status: &ServerStatus) -> Result<()> {
         self.spawn_if_needed(archive.clone(), status)?;
-        match status.received_timeline {
-            Some(timeline) => archive.record_received_timeline(timeline).await,
-            None => Ok(()),
+        if let Some(timeline) = status.received_timeline {
+            archive.record_received_timeline(timeline).await?;
         }
+        if let Some(timeline) = status.primary_timeline
+            && self.repaired_timeline.get() != timeline
+        {
+            archive.exclude_timeline(timeline).repair_status_files().await?;
+            self.repaired_timeline.set(timeline);
+        }
+        Ok(())
     }
 
     fn spawn_if_needed(&self, archive: Archive, status: &ServerStatus) -> Result<()> {
-        let mut task = self.0.borrow_mut();
+        let mut task = self.task.borrow_mut();
         task.take_if(|task| task.is_finished());
         // A standby without an upstream may be promoted again, and then archives by itself.
         let has_upstream = status.is_standby && !status.conninfo.is_empty();
@@ -89,7 +101,7 @@ impl ArchiveTask {
 
     /// Must precede a promotion, because the server's archiver then takes `pg_wal` over.
     pub fn cancel(&self) {
-        if let Some(task) = self.0.take() {
+        if let Some(task) = self.task.take() {
             task.abort();
         }
     }
@@ -155,7 +167,7 @@ impl Archive {
         if self.last_foreign_timeline().is_ok_and(|last| timeline <= last) {
             return Ok(());
         }
-        self.clone().exclude_timeline(timeline).restore_lost_marks().await?;
+        self.clone().exclude_timeline(timeline).repair_status_files().await?;
         if !self.list_own_backlog()?.is_empty() {
             return Ok(());
         }
@@ -167,8 +179,7 @@ impl Archive {
 
     /// Leaves the timeline of another primary out of the backlog. A file copy of that primary has
     /// no record of it.
-    #[must_use]
-    pub fn exclude_timeline(self, timeline: u32) -> Self {
+    fn exclude_timeline(self, timeline: u32) -> Self {
         Self { excluded_timeline: Some(timeline), ..self }
     }
 
@@ -265,28 +276,30 @@ impl Archive {
         Ok(Some(format!("log in {place} waits for the archive; check archive_command")))
     }
 
-    /// PostgreSQL does not sync the mark of a finished segment, so a power loss can erase it. Only
-    /// a primary creates it again; a standby would recycle the segment.
-    async fn restore_lost_marks(&self) -> Result<()> {
-        if !self.is_primary_only {
+    /// Gives a status to the segments that a crash or a cut stream has left without one.
+    ///
+    /// A standby would recycle its own segment unarchived, and a primary would archive it only when
+    /// it removes it. The primary would then archive a received one too. Its padding can differ
+    /// from the original's, so the archive refuses it, and the archiver stalls for good.
+    async fn repair_status_files(&self) -> Result<()> {
+        // Without the received timeline, the origin of a segment is unknown.
+        let (true, Ok(last_foreign)) = (self.is_primary_only, self.last_foreign_timeline()) else {
             return Ok(());
-        }
+        };
         let (wal_dir, excluded_timeline) = (self.wal_dir(), self.excluded_timeline);
         let layout = self.server.control_data().await?.wal_layout;
-        // If that record is damaged, the backlog waits for the operator.
-        let last_foreign = self.last_foreign_timeline().unwrap_or(0);
         blocking(move || {
             for file in list_stems(&wal_dir, "")? {
+                let segment = Lsn::from_segment_file(&file, layout.segment_size.get());
+                let Some((timeline, start)) = segment else { continue };
                 let [ready, done] = ["ready", "done"].map(|s| status_file(&wal_dir, &file, s));
-                if let Some((timeline, start)) =
-                    Lsn::from_segment_file(&file, layout.segment_size.get())
-                    && timeline > last_foreign
-                    && Some(timeline) != excluded_timeline
-                    && !ready.exists()
-                    && !done.exists()
-                    && WalScan::starting_at(wal_dir.clone(), layout, timeline, start)
-                        .is_segment_finished()
-                {
+                if Some(timeline) == excluded_timeline || ready.exists() || done.exists() {
+                    continue;
+                }
+                let mut scan = WalScan::starting_at(wal_dir.clone(), layout, timeline, start);
+                if timeline <= last_foreign {
+                    fs::File::create(done)?;
+                } else if scan.is_segment_finished() {
                     fs::File::create(ready)?;
                 }
             }
@@ -295,10 +308,19 @@ impl Archive {
         .await
     }
 
-    /// Copies the backlog of a former primary into the spool, before a rewind or a seed.
+    /// Copies the backlog of a former primary into the spool, before a rewind.
     pub async fn save_backlog(&self) -> Result<()> {
-        let restored = self.restore_lost_marks().await;
-        self.spool_backlog().await.and(restored)
+        let repair = self.repair_status_files().await;
+        self.spool_backlog().await.and(repair)
+    }
+
+    /// Like [`Self::save_backlog`], but leaves out the log of another database.
+    pub async fn save_backlog_before_seed(self, source: &SystemIdentity) -> Result<()> {
+        let control = self.server.control_data().await;
+        if control.is_ok_and(|control| control.system_identifier.to_string() != source.system_id) {
+            return Ok(());
+        }
+        self.exclude_timeline(source.timeline).save_backlog().await
     }
 
     async fn spool_backlog(&self) -> Result<()> {

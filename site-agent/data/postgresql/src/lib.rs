@@ -340,9 +340,9 @@ impl Driver for Postgresql {
 
     async fn seed(&self, source: &Peer) -> Result<SavedData> {
         let remote = RemoteServer::new(&source.address);
-        let timeline = remote.identify(&self.server).await?.timeline;
+        let identity = remote.identify(&self.server).await?;
         // A damaged copy must not prevent its replacement, and the saved copy keeps its log.
-        let _ = async { self.archive()?.exclude_timeline(timeline).save_backlog().await }.await;
+        let _ = async { self.archive()?.save_backlog_before_seed(&identity).await }.await;
         let saved = rejoin::seed(&self.server, &remote, self, &self.params.config_file).await?;
         self.start_after_rejoin(source).await;
         Ok(saved)

@@ -198,7 +198,7 @@ impl WalScan {
             }
         }
         // The segment lies within one record, or its timeline begins on its last page.
-        matches!(self.read_page(segment_end), Ok(Some(_)))
+        self.find_first_record_offset(segment_end).is_some()
     }
 
     fn do_records_span(&mut self, Range { start: mut offset, end: limit }: Range<u64>) -> bool {

@@ -1,5 +1,7 @@
 //! Tests PostgreSQL with a WAL archive, replication slots and readers at the standby.
 
+use std::fs;
+
 use tierce_api::control::CopyState::{Primary, Standby, Synchronous};
 use tierce_rig::data_store::{PARIS, ROME};
 use tierce_rig::has_root_and_programs;
@@ -7,6 +9,9 @@ use tierce_rig::has_root_and_programs;
 use super::ReplicationScenario;
 
 const SYNCHRONOUS: &str = "max-loss = \"0\"\nrejoin = \"reseed\"";
+/// Like pgBackRest, this refuses a file that it has archived with another content.
+const STRICT_ARCHIVE_COMMAND: &str = "[ ! -e ../outage ] && gzip -n1 <%p >../%f.new && \
+    { [ ! -e ../%f.gz ] || cmp ../%f.new ../%f.gz; } && mv ../%f.new ../%f.gz";
 
 impl ReplicationScenario {
     /// Runs in the folder that both sites share.
@@ -34,15 +39,53 @@ impl ReplicationScenario {
         self.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     }
 
+    fn add_params_at_paris(&self, params: &str) {
+        let (edit, file) =
+            (format!("s/^params = {{/& {params},/"), self.cluster.config_path(PARIS));
+        self.run_shell(PARIS, &format!("sed -i '{edit}' {}", file.display())).unwrap();
+        // Only a standby's site accepts new params.
+        self.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+        self.run_tierce_checked(PARIS, "tickets move db --to rome");
+        self.run_tierce_checked(PARIS, "config reload");
+        self.wait_for_copy_states(PARIS, [Synchronous, Primary]);
+        self.run_tierce_checked(PARIS, "tickets move db --to paris");
+    }
+
+    /// Returns the name of the segment. Later writes have been acknowledged.
+    fn finish_segment(&self, site: usize) -> String {
+        self.wait_for_acked_writes(site);
+        let segment = self.run_database_statement(site, "select pg_walfile_name(pg_switch_wal())");
+        self.wait_for_acked_writes(site);
+        segment.trim().to_owned()
+    }
+
+    fn write_until_paris_removes(&self, segment: &str) {
+        self.wait_until(PARIS, "the log is removed", || {
+            self.run_database_statement(PARIS, "select pg_switch_wal(), pg_sleep(1); checkpoint");
+            (!self.data_dir(PARIS).join("pg_wal").join(segment).exists()).then_some(())
+        });
+    }
+
+    /// Begins an outage of the archive. Returns a finished segment that has no `.ready` file.
+    fn lose_ready_file_at_paris(&self) -> String {
+        self.restart_with(&[("archive_mode", "on"), ("archive_command", STRICT_ARCHIVE_COMMAND)]);
+        self.run_as_postgres(PARIS, "touch outage");
+        let segment = self.finish_segment(PARIS);
+        let erase = format!("rm $DATA/pg_wal/archive_status/{segment}.ready && sync -f $DATA");
+        self.run_shell(PARIS, &erase).unwrap();
+        segment
+    }
+
+    fn wait_for_archived(&self, site: usize, segment: &str) {
+        self.wait_until(site, "the segment is archived", || {
+            self.run_shell(site, &format!("test -e $DATA/../{segment}.gz")).ok()
+        });
+    }
+
     /// Writes so many segments at paris that it releases rome's slot and removes the older ones.
     fn outrun_rome(&mut self) {
         self.cluster.power_off(ROME);
-        self.wait_for_acked_writes(PARIS);
-        let segment = self.run_database_statement(PARIS, "select pg_walfile_name(pg_switch_wal())");
-        self.wait_until(PARIS, "the log is removed", || {
-            self.run_database_statement(PARIS, "select pg_switch_wal(), pg_sleep(1); checkpoint");
-            (!self.data_dir(PARIS).join("pg_wal").join(segment.trim()).exists()).then_some(())
-        });
+        self.write_until_paris_removes(&self.finish_segment(PARIS));
         self.run_tierce_checked(PARIS, "data resume db");
         self.power_on(ROME).unwrap();
         self.wait_for_copy_states(PARIS, [Primary, Synchronous]);
@@ -116,40 +159,59 @@ fn pgbackrest_recovers_across_a_move_during_which_the_archive_hung() {
 
 #[test]
 #[ignore = "a minute"]
-fn former_primary_archives_a_segment_whose_mark_a_power_loss_has_erased() {
+fn former_primary_archives_a_segment_without_a_ready_file() {
     let Some(mut scenario) = ReplicationScenario::start("postgresql", SYNCHRONOUS) else { return };
-    let push = "[ ! -e ../outage ] && gzip -1 <%p >../%f.new && mv ../%f.new ../%f.gz";
-    scenario.restart_with(&[("archive_mode", "on"), ("archive_command", push)]);
-    scenario.run_as_postgres(PARIS, "touch outage");
-    scenario.wait_for_acked_writes(PARIS);
-    let segment = scenario.run_database_statement(PARIS, "select pg_walfile_name(pg_switch_wal())");
-    let segment = segment.trim();
-    scenario.wait_for_acked_writes(PARIS);
-    let erase = format!("rm $DATA/pg_wal/archive_status/{segment}.ready && sync -f $DATA");
-    scenario.run_shell(PARIS, &erase).unwrap();
+    let segment = scenario.lose_ready_file_at_paris();
     scenario.cluster.power_off(PARIS);
     scenario.wait_for_acked_writes(ROME);
     scenario.run_as_postgres(ROME, "rm outage");
     scenario.power_on(PARIS).unwrap();
     scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
-    scenario.wait_until(ROME, "the segment is archived", || {
-        scenario.run_shell(ROME, &format!("test -e $DATA/../{segment}.gz")).ok()
+    scenario.wait_for_archived(ROME, &segment);
+}
+
+#[test]
+#[ignore = "a minute"]
+fn restarted_primary_archives_a_segment_without_a_ready_file() {
+    let Some(mut scenario) = ReplicationScenario::start("postgresql", SYNCHRONOUS) else { return };
+    let segment = scenario.lose_ready_file_at_paris();
+    scenario.cluster.power_off(ROME);
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.run_as_postgres(PARIS, "pg_ctl stop -m immediate -D paris; rm outage");
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.wait_for_archived(PARIS, &segment);
+}
+
+#[test]
+#[ignore = "a minute"]
+fn segment_with_half_received_padding_does_not_stall_the_archiver() {
+    let Some(scenario) = ReplicationScenario::start("postgresql", SYNCHRONOUS) else { return };
+    scenario.add_params_at_paris(r#"wal-keep-size = "96MB""#);
+    scenario.restart_with(&[("archive_mode", "on"), ("archive_command", STRICT_ARCHIVE_COMMAND)]);
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
+    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
+    let segment = scenario.finish_segment(ROME);
+    scenario.wait_for_archived(ROME, &segment);
+    scenario.wait_until(PARIS, "paris records the timeline", || {
+        let text = fs::read_to_string(scenario.data_dir(PARIS).join("tierce.received-timeline"));
+        (format!("{:08X}", text.ok()?.parse::<u32>().ok()?) == segment[..8]).then_some(())
     });
+    let cut_stream = format!(
+        "cd $DATA/pg_wal && rm archive_status/{segment}.done &&
+         echo recycled | dd of={segment} bs=1MiB seek=15 conv=notrunc"
+    );
+    scenario.run_shell(PARIS, &cut_stream).unwrap();
+    scenario.run_tierce_checked(PARIS, "tickets move db --to paris");
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.write_until_paris_removes(&segment);
+    scenario.wait_for_archived(PARIS, &scenario.finish_segment(PARIS));
 }
 
 #[test]
 #[ignore = "a minute"]
 fn standby_beyond_its_slot_reads_the_archive_or_is_reseeded() {
     let Some(mut scenario) = ReplicationScenario::start("postgresql", SYNCHRONOUS) else { return };
-    let edit = r#"s/^params = {/& wal-keep-size = "16MB", slot-keep-size = "32MB",/"#;
-    let file = scenario.cluster.config_path(PARIS);
-    scenario.run_shell(PARIS, &format!("sed -i '{edit}' {}", file.display())).unwrap();
-    // Only a standby's site accepts new params.
-    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
-    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
-    scenario.run_tierce_checked(PARIS, "config reload");
-    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
-    scenario.run_tierce_checked(PARIS, "tickets move db --to paris");
+    scenario.add_params_at_paris(r#"wal-keep-size = "16MB", slot-keep-size = "32MB""#);
     scenario.restart_with(&[
         ("archive_mode", "on"),
         ("archive_command", "gzip -1 <%p >../%f.new && mv ../%f.new ../%f.gz"),

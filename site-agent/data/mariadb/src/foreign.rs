@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::Mariadb;
 use crate::session::{Session, quote};
 use crate::settings::split_address;
-use crate::status::{Columns, GtidPosition, ServerStatus};
+use crate::status::{Columns, Gtid, GtidPosition, ServerStatus};
 use crate::tools::RemoteServer;
 
 /// The account that the set-up creates. It identifies a connection to a copy that was removed.
@@ -77,6 +77,10 @@ impl ServerStatus {
         let (Some(source), Some(primary_id)) = (&self.source, self.timeline_server_id) else {
             return false;
         };
+        // A connection that is newer than the transactions counts them as received.
+        let is_rejected = |gtid: Gtid| {
+            source.is_rejected && source.error.contains(&format!("GTID {},", gtid.encode()))
+        };
         self.is_read_only
             && self.source_count == 1
             && source.has_run
@@ -84,7 +88,7 @@ impl ServerStatus {
             && source.received.offset() > 0
             && self.earlier_logged.0.values().any(|&gtid| {
                 ![self.server_id, primary_id].contains(&gtid.server_id)
-                    && !source.received.contains(gtid)
+                    && (!source.received.contains(gtid) || is_rejected(gtid))
             })
     }
 

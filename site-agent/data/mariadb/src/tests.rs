@@ -141,7 +141,15 @@ fn foreign_connection_is_not_the_source() {
 
 #[test]
 fn removed_foreign_connection_shows_in_the_log() {
+    let rejection = |gtid| {
+        format!(
+            "earlier_logged=0-1-50,7-9-3;Gtid_IO_Pos=0-1-50,7-9-3;Last_IO_Errno=1236;\
+            Last_IO_Error=to start from GTID {gtid}, which is not in the master's binlog"
+        )
+    };
     for (case, changes, is_foreign) in [
+        ("rejected by the primary", rejection("7-9-3").as_str(), true),
+        ("rejected by a reset primary", rejection("0-1-50").as_str(), false),
         ("unknown domain", "earlier_logged=0-1-50,7-9-3", true),
         ("ahead of the primary's feed", "earlier_logged=7-9-3;Gtid_IO_Pos=7-9-2", true),
         ("main domain", "earlier_logged=0-9-61;Slave_SQL_Running=No", true),

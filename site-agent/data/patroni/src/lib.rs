@@ -614,7 +614,7 @@ impl Driver for Patroni {
         tokio::fs::write(self.permit_file(), permit).await?;
         self.rest_client(REQUEST_TIMEOUT)?.patch_config(&json!({"standby_cluster": null})).await?;
         tokio::select! {
-            result = session.wait_until("not pg_is_in_recovery()") => result?,
+            result = session.wait_for_promotion() => result?,
             result = self.monitor_watchdog() => result?,
         }
         server.mark_standby().await?;

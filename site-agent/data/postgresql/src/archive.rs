@@ -193,8 +193,12 @@ impl Archive {
     }
 
     async fn run(&self, template: &str, file: &str, path: &Path) -> Result<bool> {
-        let line = expand_command(template, file, &path.to_string_lossy());
+        // The asynchronous mode of pgBackRest refuses a file outside the data directory.
+        let words = template.split(' ').filter(|word| !word.starts_with("--archive-async"));
+        let template = words.collect::<Vec<_>>().join(" ");
+        let line = expand_command(&template, file, &path.to_string_lossy());
         let mut shell = Command::new("sh");
+        shell.env("PGBACKREST_ARCHIVE_ASYNC", "n");
         shell.arg("-c").arg(format!("umask 077; {line}"));
         shell.current_dir(&self.server.directory).env("PGDATA", &self.server.directory);
         Ok(ProgramRunner::new(COMMAND_TIMEOUT).output(&mut shell).await?.status.success())

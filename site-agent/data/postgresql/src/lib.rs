@@ -265,7 +265,7 @@ impl Driver for Postgresql {
         }
         let session = self.session().await?;
         session.execute("select pg_promote(false) where pg_is_in_recovery()").await?;
-        session.wait_until("not pg_is_in_recovery()").await?;
+        session.wait_for_promotion().await?;
         server.mark_standby().await?;
         server::remove_file(&start_blocker).await?;
         let chosen = ServerStatus::query(&session).await?.primary_timeline.unwrap_or_default();

@@ -32,6 +32,7 @@ const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=0 
 const SUPERUSER_OPTIONS: &str = "-c log_statement=none -c log_duration=off \
     -c log_min_duration_statement=-1 -c log_replication_commands=off";
 
+const SUMMARIZER_WAKE_INTERVAL: Duration = Duration::from_millis(250);
 const LOCK_LIMIT: &str = "max_locks_per_transaction";
 const NO_LOCK_FILE: &str = "PostgreSQL has no postmaster.pid";
 
@@ -261,6 +262,19 @@ impl Session {
     /// Has no time limit.
     pub async fn wait_until(&self, condition: &str) -> Result<()> {
         wait_until(Duration::MAX, async || self.query_bool(condition).await).await.map(drop)
+    }
+
+    /// Has no time limit.
+    pub async fn wait_for_promotion(&self) -> Result<()> {
+        let is_primary = async || self.query_bool("not pg_is_in_recovery()").await;
+        while !wait_until(SUMMARIZER_WAKE_INTERVAL, is_primary).await? {
+            // The promotion waits for the WAL summarizer, which sleeps for up to 30 seconds unless
+            // a signal wakes it.
+            let wake =
+                "select pg_reload_conf() where current_setting('summarize_wal', true) = 'on'";
+            self.execute(wake).await?;
+        }
+        Ok(())
     }
 
     /// Runs `ALTER SYSTEM`, and returns when this session has the value.

@@ -105,7 +105,13 @@ fn pgbackrest_recovers_across_a_move_during_which_the_archive_hung() {
         "{program} --stanza=db --repo1-path={shared} --lock-path={shared}.lock \
          --log-level-file=off --pg1-path=$PWD"
     );
-    let push = format!("while [ -e ../hang ]; do sleep 0.1; done; {backrest} archive-push %p");
+    // Either the file or the option alone would select the asynchronous mode.
+    scenario.run_as_postgres(PARIS, r"printf '[global]\narchive-async=y\n' >async.conf");
+    let push = format!(
+        "while [ -e ../hang ]; do sleep 0.1; done; \
+         {backrest} --config=$PWD/../async.conf --archive-async --spool-path=$PWD.spool \
+         archive-push %p"
+    );
     let get = format!("{backrest} archive-get %f %p");
     scenario.run_as_postgres(PARIS, &format!("{backrest}/paris stanza-create"));
     scenario.restart_with(&[

@@ -114,6 +114,16 @@ pub(crate) fn expand_command(template: &str, file: &str, path: &str) -> String {
     template.split("%%").map(expand).collect::<Vec<_>>().join("%")
 }
 
+/// The asynchronous mode of pgBackRest refuses a file outside the data directory. The environment
+/// overrides only its configuration file, and `--spool-path` is an error in the other mode.
+fn strip_async_options(command: &str) -> String {
+    let is_async = |word: &str| {
+        command.contains("pgbackrest")
+            && (word.starts_with("--archive-async") || word.starts_with("--spool-path="))
+    };
+    command.split(' ').filter(|word| !is_async(word)).collect::<Vec<_>>().join(" ")
+}
+
 pub(crate) fn status_file(wal_dir: &Path, file: &str, status: &str) -> PathBuf {
     wal_dir.join(format!("archive_status/{file}.{status}"))
 }
@@ -193,10 +203,7 @@ impl Archive {
     }
 
     async fn run(&self, template: &str, file: &str, path: &Path) -> Result<bool> {
-        // The asynchronous mode of pgBackRest refuses a file outside the data directory.
-        let words = template.split(' ').filter(|word| !word.starts_with("--archive-async"));
-        let template = words.collect::<Vec<_>>().join(" ");
-        let line = expand_command(&template, file, &path.to_string_lossy());
+        let line = expand_command(&strip_async_options(template), file, &path.to_string_lossy());
         let mut shell = Command::new("sh");
         shell.env("PGBACKREST_ARCHIVE_ASYNC", "n");
         shell.arg("-c").arg(format!("umask 077; {line}"));

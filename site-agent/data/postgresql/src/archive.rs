@@ -82,7 +82,12 @@ impl ArchiveTask {
         if let Some(timeline) = status.primary_timeline
             && self.repaired_timeline.get() != timeline
         {
-            archive.exclude_timeline(timeline).repair_status_files().await?;
+            let archive = archive.exclude_timeline(timeline);
+            archive.repair_status_files().await?;
+            if !archive.server_backlog()?.is_empty() {
+                // The archiver sleeps for a minute unless a signal wakes it.
+                archive.server.pg_ctl("reload").await?;
+            }
             self.repaired_timeline.set(timeline);
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_driver_api::tools::{blocking, run, wait_until};
+use tierce_driver_api::tools::{blocking, wait_until};
 use tierce_driver_api::{Peer, Result, bail, ensure};
 use tierce_sys::process::ProgramRunner;
 use tierce_ticket::data::{
@@ -257,7 +257,7 @@ impl Postgresql {
         let conninfo = format_conninfo(&peer.address, &name, &peer.name);
         let slot = format_line("primary_slot_name", &slot_name(&name.copy));
         self.write_upstream_file(&(format_line("primary_conninfo", &conninfo) + &slot)).await?;
-        self.pg_ctl("reload").await?;
+        self.server.pg_ctl("reload").await?;
         RemoteServer::new(&peer.address).identify(&self.server).await?;
         ensure!(
             conninfo != closed.conninfo || closed.has_receiver,
@@ -288,12 +288,12 @@ impl Postgresql {
             let _ = crate::fallback::write(&self.server, true).await; // `reconcile` repeats it
         }
         self.server.write_synchronous_names(&format_names(standbys)).await?;
-        self.pg_ctl("reload").await
+        self.server.pg_ctl("reload").await
     }
 
     /// Returns when the server admits sessions. Only the caller's timeout bounds the wait.
     pub(crate) async fn promote_closed(&self) -> Result<()> {
-        self.pg_ctl("promote").await?;
+        self.server.pg_ctl("promote").await?;
         let is_open = async || {
             ensure!(self.server.is_running().await?, "PostgreSQL has ended during its promotion");
             Ok(self.session().await.is_ok())
@@ -310,11 +310,6 @@ impl Postgresql {
             config_file: self.params.config_file.clone(),
             log_directory: settings.get("log_directory").unwrap_or("log").into(),
         })
-    }
-
-    async fn pg_ctl(&self, action: &str) -> Result<()> {
-        let mut command = self.server.command("pg_ctl");
-        run(command.args([action, "--no-wait", "-D"]).arg(&self.server.directory)).await.map(drop)
     }
 }
 

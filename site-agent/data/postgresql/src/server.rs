@@ -110,6 +110,12 @@ impl LocalServer {
         command
     }
 
+    /// Does not wait for the effect of `action`.
+    pub(crate) async fn pg_ctl(&self, action: &str) -> Result<()> {
+        let mut command = self.command("pg_ctl");
+        run(command.args([action, "--no-wait", "-D"]).arg(&self.directory)).await.map(drop)
+    }
+
     pub async fn control_data(&self) -> Result<ControlData> {
         run(self.command("pg_controldata").arg(&self.directory)).await?.parse()
     }

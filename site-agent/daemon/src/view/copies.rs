@@ -323,7 +323,7 @@ impl AgentSnapshot {
                 WarningKind::Archive => remedy!("repair the archive; the server's log says why"),
                 WarningKind::Slot => remedy!("check that slot and its consumer at {copy}"),
                 WarningKind::UnsyncedSlot => {
-                    remedy!("check that slot's consumer, or that login")
+                    remedy!("check the slot's consumer, and the standby's login at the primary")
                 }
                 WarningKind::PendingRestart => Tierce::DataRestart(&ticket.name).into(),
                 WarningKind::Promotion | WarningKind::Other => repair_remedy(copy),
@@ -386,12 +386,13 @@ impl AgentSnapshot {
         Some(ticket_finding(ticket, Severity::Degraded, Cause::StandbyUnfit, text, next))
     }
 
-    /// Returns the warnings about what a move could leave behind, or would have to wait for.
+    /// Returns the warnings about what a move could leave behind or wait for, and what could keep
+    /// the former primary from following.
     pub(super) fn describe_move_risk(&self, ticket: &Ticket) -> Option<String> {
-        use WarningKind::{Archive, Demotion, Slot, UnsyncedSlot};
+        use WarningKind::{Archive, Demotion, Other, PendingRestart, Slot, UnsyncedSlot};
         let data = ticket.data.as_ref()?;
         let risks = data.copies.keys().flat_map(|copy| {
-            [Archive, Slot, UnsyncedSlot, Demotion].map(|kind| {
+            [Archive, Slot, UnsyncedSlot, Demotion, PendingRestart, Other].map(|kind| {
                 let warning = self.current_copy_report(data, copy)?.warnings.get(&kind)?;
                 Some(format!("at {copy}, {warning}"))
             })

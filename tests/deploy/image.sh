@@ -15,7 +15,7 @@ fi
 . "$(dirname "$0")/sites.sh"
 PATH=$2:$PATH
 ip link set lo up
-for dir in /mnt /run /var/lib /var/tmp /dev/shm; do mount -t tmpfs -o mode=755 none $dir; done
+for dir in /mnt /run /var/lib /dev/shm; do mount -t tmpfs -o mode=755 none $dir; done
 # crun refuses a mix of both cgroup versions, even if it is told to use none.
 [ ! -d /sys/fs/cgroup/unified ] || mount --bind -o ro /sys/fs/cgroup/unified /sys/fs/cgroup
 cd /mnt
@@ -28,6 +28,7 @@ default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
 runtime = "crun"
 cgroup_manager = "cgroupfs"
 events_logger = "none"
+image_copy_tmp_dir = "/mnt"
 [network]
 network_config_dir = "/mnt/networks"
 END

@@ -654,18 +654,23 @@ fn only_the_reseed_policy_replaces_a_standby_whose_log_is_gone() {
 fn only_the_reseed_policy_replaces_a_copy_that_cannot_load_its_files() {
     let role = CopyRole::Stopped;
     let damaged = StoreObservation { role, needs_seed: true, ..StoreObservation::default() };
-    for (copy, policy, is_primary_tainted, expected) in [
-        ("b", RejoinPolicy::Ask, false, CopyStep::Start),
-        ("b", RejoinPolicy::Reseed, false, CopyStep::Seed(parse_name("a"))),
-        ("b", RejoinPolicy::Reseed, true, CopyStep::Start),
-        ("a", RejoinPolicy::Reseed, false, CopyStep::Start),
+    let (stand_by, serve) = (ServiceIntent::StandBy, ServiceIntent::Serve);
+    for (copy, policy, intent, is_primary_tainted, expected) in [
+        ("b", RejoinPolicy::Ask, stand_by, false, CopyStep::Start),
+        ("b", RejoinPolicy::Reseed, stand_by, false, CopyStep::Seed(parse_name("a"))),
+        ("b", RejoinPolicy::Reseed, serve, false, CopyStep::Start),
+        ("b", RejoinPolicy::Reseed, stand_by, true, CopyStep::Start),
+        ("a", RejoinPolicy::Reseed, stand_by, false, CopyStep::Start),
     ] {
         let (mut fixture, _) = synchronous_fixture(&parse_name("b"));
         let primary: CopyName = parse_name("a");
         fixture.0.copies.get_mut(&primary).unwrap().tainted = is_primary_tainted;
         let mut manager = CopyManager::default();
         manager.rejoin_policy = policy;
-        assert_eq!(next_driver_step(&mut fixture, &mut manager, copy, &damaged), Some(expected));
+        let step = with_copy_context(&fixture, copy, None, |context| {
+            manager.next_step(&CopyContext { observation: &damaged, intent, ..context })
+        });
+        assert_eq!(step, Some(expected));
     }
 }
 

@@ -26,17 +26,17 @@ const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] = [
 ];
 
 #[derive(Default)]
-struct SourceSurvey {
+struct GatedSources {
     /// The kernel's descriptions of the IPv6 addresses that can be deprecated.
     replaceable: Vec<Vec<u8>>,
     /// The host prefers these to its own addresses, and only the operator can change that.
     preferred: Vec<IpAddr>,
 }
 
-fn survey_sources(
+fn classify_sources(
     socket: &mut NetlinkSocket,
     gated_ips: &BTreeSet<IpAddr>,
-) -> Result<SourceSurvey, VipError> {
+) -> Result<GatedSources, VipError> {
     let (mut ungated, mut gated) = (Vec::new(), Vec::new());
     visit_addresses(socket, |address, body| {
         if address.is_deprecated || address.has_failed_dad {
@@ -49,7 +49,7 @@ fn survey_sources(
         }
     })?;
     let default_sources = DEFAULT_ROUTE_TARGETS.map(find_source);
-    let mut survey = SourceSurvey::default();
+    let mut sources = GatedSources::default();
     for (address, body) in gated {
         let is_default_source = default_sources.contains(&Some(address.ip));
         let is_preferred_to = |own: &AssignedAddress| {
@@ -60,12 +60,12 @@ fn survey_sources(
         // Whoever renews a lifetime would undo the change. Without a substitute in the subnet, the
         // kernel would take a source from another network.
         if address.is_permanent && ungated.iter().any(|own| shares_ipv6_subnet(&address, own)) {
-            survey.replaceable.push(body);
+            sources.replaceable.push(body);
         } else if ungated.iter().any(is_preferred_to) {
-            survey.preferred.push(address.ip);
+            sources.preferred.push(address.ip);
         }
     }
-    Ok(survey)
+    Ok(sources)
 }
 
 /// Sends no packet.
@@ -86,7 +86,7 @@ fn find_source(target: IpAddr) -> Option<IpAddr> {
 pub fn find_preferred_sources(ips: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, VipError> {
     let mut socket =
         NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
-    Ok(survey_sources(&mut socket, ips)?.preferred)
+    Ok(classify_sources(&mut socket, ips)?.preferred)
 }
 
 /// Returns the shut addresses that the host still prefers to its own.
@@ -96,8 +96,8 @@ pub(crate) fn avoid_as_sources(guarded: &[GuardedAddress]) -> Result<Vec<IpAddr>
     }
     let mut socket =
         NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
-    let SourceSurvey { replaceable, mut preferred } =
-        survey_sources(&mut socket, &guarded.iter().map(|gate| gate.address).collect())?;
+    let GatedSources { replaceable, mut preferred } =
+        classify_sources(&mut socket, &guarded.iter().map(|gate| gate.address).collect())?;
     preferred.retain(|ip| guarded.iter().any(|g| g.address == *ip && g.time_until_shut.is_none()));
     let mut result = Ok(());
     for body in replaceable {

@@ -67,6 +67,7 @@ impl Mariadb {
         if status.may_have_skipped_events(is_copy)
             || status.has_errant_applier()
             || status.has_foreign_transactions()
+            || self.is_rejected_as_diverged(status).await
         {
             self.is_filter_marker_pending.set(true);
         }

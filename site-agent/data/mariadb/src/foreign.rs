@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::Mariadb;
 use crate::session::{Session, quote};
 use crate::settings::split_address;
-use crate::status::{Columns, Gtid, GtidPosition, ServerStatus};
+use crate::status::{Columns, Gtid, GtidPosition, ReplicationSource, ServerStatus};
 use crate::tools::RemoteServer;
 
 /// The account that the set-up creates. It identifies a connection to a copy that was removed.
@@ -71,25 +71,34 @@ impl ServerStatus {
 
     /// Finds transactions that have not come through the connection to the primary. They reveal a
     /// foreign connection that no poll has seen.
-    ///
-    /// Other checks cover the GTIDs of the two copies, which `RESET MASTER` can set back.
     pub(crate) fn has_foreign_transactions(&self) -> bool {
-        let (Some(source), Some(primary_id)) = (&self.source, self.timeline_server_id) else {
-            return false;
-        };
-        // A connection that is newer than the transactions counts them as received.
-        let is_rejected = |gtid: Gtid| {
+        self.find_foreign_gtid(|source, gtid| !source.received.contains(gtid)).is_some()
+    }
+
+    /// A connection that is newer than foreign transactions counts them as received, but the
+    /// primary rejects it. A primary that has lost the end of its log does the same.
+    pub(crate) fn rejected_foreign_gtid(&self) -> Option<Gtid> {
+        self.find_foreign_gtid(|source, gtid| {
             source.is_rejected && source.error.contains(&format!("GTID {},", gtid.encode()))
-        };
-        self.is_read_only
+        })
+    }
+
+    /// Other checks cover the GTIDs of the two copies, which `RESET MASTER` can set back.
+    fn find_foreign_gtid(
+        &self,
+        is_selected: impl Fn(&ReplicationSource, Gtid) -> bool,
+    ) -> Option<Gtid> {
+        let (source, primary_id) = (self.source.as_ref()?, self.timeline_server_id?);
+        let is_comparable = self.is_read_only
             && self.source_count == 1
             && source.has_run
             && source.uses_gtid
-            && source.received.offset() > 0
-            && self.earlier_logged.0.values().any(|&gtid| {
-                ![self.server_id, primary_id].contains(&gtid.server_id)
-                    && (!source.received.contains(gtid) || is_rejected(gtid))
-            })
+            && source.received.offset() > 0;
+        self.earlier_logged.0.values().copied().find(|&gtid| {
+            is_comparable
+                && ![self.server_id, primary_id].contains(&gtid.server_id)
+                && is_selected(source, gtid)
+        })
     }
 
     /// A stopped connection may have run between two polls, or while the agent was down.
@@ -143,6 +152,33 @@ impl DomainCheck {
 }
 
 impl Mariadb {
+    /// Returns whether a rejection shows that this standby's position can hide a loss. It cannot if
+    /// the primary accepts no writes and has nothing that the standby lacks, as after a restore.
+    /// The standby may then be the only complete copy. Without an answer, the result is `true`.
+    pub(crate) async fn is_rejected_as_diverged(&self, status: &ServerStatus) -> bool {
+        let (Some(gtid), Some(source)) = (status.rejected_foreign_gtid(), &status.source) else {
+            return false;
+        };
+        if self.gtid_lost_by_primary.get() == Some(gtid) {
+            return false;
+        }
+        let query = Box::pin(self.is_idle_and_behind(&source.name, &status.earlier_logged));
+        let is_behind = matches!(timeout(FIRST_ANSWER_WAIT, query).await, Ok(Ok(true)));
+        self.gtid_lost_by_primary.set(is_behind.then_some(gtid));
+        !is_behind
+    }
+
+    async fn is_idle_and_behind(&self, copy: &str, logged: &GtidPosition) -> Result<bool> {
+        const QUERY: &str = "select if(@@read_only, @@gtid_binlog_pos, 'writable')";
+        let entry = self.spec.addresses.iter().find(|(name, _)| name.as_str() == copy);
+        let (_, address) = entry.context("the source is not a copy")?;
+        let server = RemoteServer::new(address, self.read_credentials().await?)?;
+        Ok(match server.query(QUERY).await?.trim() {
+            "writable" => false,
+            position => GtidPosition::parse(position)?.0.values().all(|&g| logged.contains(g)),
+        })
+    }
+
     /// A primary rejects a standby that is ahead of it, but ignores a domain that it does not know.
     /// So this fails until the primary has listed each domain in `logged`.
     pub(crate) async fn check_domains(&self, address: &str, logged: &GtidPosition) -> Result<()> {

@@ -127,6 +127,8 @@ pub struct Mariadb {
     process: RefCell<ServerProcess>,
     seed_account: RefCell<Option<seed_locks::SeedAccount>>,
     domain_check: Mutex<Option<DomainCheck>>,
+    /// Kept, so that a later stop of the primary does not make this standby count as diverged.
+    gtid_lost_by_primary: Cell<Option<status::Gtid>>,
     is_filter_marker_pending: Rc<Cell<bool>>,
     /// Held until an applier's start is checked, because a failed session loses its user lock.
     applier_start: Arc<Mutex<()>>,
@@ -408,6 +410,7 @@ impl Driver for Mariadb {
             process: RefCell::default(),
             seed_account: RefCell::default(),
             domain_check: Mutex::default(),
+            gtid_lost_by_primary: Cell::default(),
             is_filter_marker_pending: Rc::default(),
             applier_start: Arc::default(),
             notices: NoticeQueue::default(),

@@ -141,15 +141,7 @@ fn foreign_connection_is_not_the_source() {
 
 #[test]
 fn removed_foreign_connection_shows_in_the_log() {
-    let rejection = |gtid| {
-        format!(
-            "earlier_logged=0-1-50,7-9-3;Gtid_IO_Pos=0-1-50,7-9-3;Last_IO_Errno=1236;\
-            Last_IO_Error=to start from GTID {gtid}, which is not in the master's binlog"
-        )
-    };
     for (case, changes, is_foreign) in [
-        ("rejected by the primary", rejection("7-9-3").as_str(), true),
-        ("rejected by a reset primary", rejection("0-1-50").as_str(), false),
         ("unknown domain", "earlier_logged=0-1-50,7-9-3", true),
         ("ahead of the primary's feed", "earlier_logged=7-9-3;Gtid_IO_Pos=7-9-2", true),
         ("main domain", "earlier_logged=0-9-61;Slave_SQL_Running=No", true),
@@ -160,6 +152,20 @@ fn removed_foreign_connection_shows_in_the_log() {
     ] {
         let status = ServerStatus::parse(&parse_columns(&format!("{PRIMARY};{STANDBY};{changes}")));
         assert_eq!(status.unwrap().has_foreign_transactions(), is_foreign, "{case}");
+    }
+}
+
+#[test]
+fn rejection_counts_only_for_the_gtid_of_a_third_server() {
+    for (gtid, is_foreign) in [("7-9-3", true), ("0-1-50", false)] {
+        let columns = parse_columns(&format!(
+            "{PRIMARY};{STANDBY};earlier_logged=0-1-50,7-9-3;Gtid_IO_Pos=0-1-50,7-9-3;\
+            Last_IO_Errno=1236;\
+            Last_IO_Error=to start from GTID {gtid}, which is not in the master's binlog"
+        ));
+        let status = ServerStatus::parse(&columns).unwrap();
+        assert_eq!(status.rejected_foreign_gtid().is_some(), is_foreign, "{gtid}");
+        assert!(!status.has_foreign_transactions(), "{gtid}");
     }
 }
 

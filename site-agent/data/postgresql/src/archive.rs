@@ -119,14 +119,20 @@ pub(crate) fn expand_command(template: &str, file: &str, path: &str) -> String {
     template.split("%%").map(expand).collect::<Vec<_>>().join("%")
 }
 
-/// The asynchronous mode of pgBackRest refuses a file outside the data directory. The environment
-/// overrides only its configuration file, and `--spool-path` is an error in the other mode.
-fn strip_async_options(command: &str) -> String {
-    let is_async = |word: &str| {
-        command.contains("pgbackrest")
-            && (word.starts_with("--archive-async") || word.starts_with("--spool-path="))
-    };
-    command.split(' ').filter(|word| !is_async(word)).collect::<Vec<_>>().join(" ")
+/// The asynchronous mode of pgBackRest refuses to archive a file outside the data directory. The
+/// environment overrides only its configuration file, and `--spool-path` is an error in the other
+/// mode.
+pub(crate) fn disable_async_archiving(command: &str) -> String {
+    let mut words = command.split(' ');
+    let mut kept = vec!["export PGBACKREST_ARCHIVE_ASYNC=n;"];
+    while let Some(word) = words.next() {
+        match word.split('=').next().filter(|_| command.contains("pgbackrest")) {
+            Some("--spool-path") if !word.contains('=') => _ = words.next(),
+            Some("--spool-path" | "--archive-async") => {}
+            _ => kept.push(word),
+        }
+    }
+    kept.join(" ")
 }
 
 pub(crate) fn status_file(wal_dir: &Path, file: &str, status: &str) -> PathBuf {
@@ -208,9 +214,8 @@ impl Archive {
     }
 
     async fn run(&self, template: &str, file: &str, path: &Path) -> Result<bool> {
-        let line = expand_command(&strip_async_options(template), file, &path.to_string_lossy());
+        let line = expand_command(template, file, &path.to_string_lossy());
         let mut shell = Command::new("sh");
-        shell.env("PGBACKREST_ARCHIVE_ASYNC", "n");
         shell.arg("-c").arg(format!("umask 077; {line}"));
         shell.current_dir(&self.server.directory).env("PGDATA", &self.server.directory);
         Ok(ProgramRunner::new(COMMAND_TIMEOUT).output(&mut shell).await?.status.success())
@@ -396,6 +401,7 @@ impl Archive {
     pub(crate) async fn drain(self, is_standby: bool) -> Result<()> {
         let has_overflow = is_standby && self.spool_backlog().await.is_err();
         let command = self.archive_command.as_ref().context("there is no archive_command")?;
+        let command = &disable_async_archiving(command);
         // A file that the shutdown has left half archived may fail for good, so try the others too.
         for file in list_backlog(&self.spool)? {
             if self.run(command, &file, &self.spool.join(&file)).await? {

@@ -8,7 +8,7 @@ use tierce_driver_api::tools::first_error;
 use tierce_tests::fuzz;
 use tierce_ticket::data::{CommitWait, CopyRole, StoreHealth, WarningKind};
 
-use crate::archive::{expand_command, read_received_timeline};
+use crate::archive::{disable_async_archiving, expand_command, read_received_timeline};
 use crate::check::{find_port_problem, find_setting_problems};
 use crate::conf_file::{AUTO_CONF, Configuration, format_line, parse_line, parse_size, without};
 use crate::control::{ControlData, LockFile, limits_above};
@@ -396,4 +396,16 @@ fn leftover_recovery_target_is_cleared_first() {
     assert!(text.starts_with("recovery_target_time = ''\n"));
     assert_eq!(text.lines().count(), 5);
     assert!(format_cleared_triggers(&operator, true).contains("promote_trigger_file = ''"));
+}
+
+#[test]
+fn spool_is_archived_without_the_asynchronous_options_of_pgbackrest() {
+    for (command, expected) in [
+        ("pgbackrest --archive-async --spool-path=/s push %p", "pgbackrest push %p"),
+        ("pgbackrest --spool-path /s --archive-async=y push %p", "pgbackrest push %p"),
+        ("other --spool-path /s %p", "other --spool-path /s %p"),
+    ] {
+        let expected = format!("export PGBACKREST_ARCHIVE_ASYNC=n; {expected}");
+        assert_eq!(disable_async_archiving(command), expected);
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use std::{env, thread};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use crate::Cli;
 use crate::machine::{capture_output, script_path};
@@ -15,6 +15,7 @@ use crate::machine::{capture_output, script_path};
 /// The overlay layer with the installed package, relative to the log directory.
 const PACKAGE_OVERLAY_DIR: &str = "package";
 const TRANSCRIPT_TAIL_LINES: usize = 59;
+const JOURNAL_TAIL_LINES: usize = 40;
 
 pub(crate) struct ScenarioPaths {
     /// The layers of each machine's root, in the syntax of overlayfs.
@@ -81,9 +82,30 @@ fn run_sandboxed(cli: &Cli, name: &str) -> Result<()> {
         .args(env::args_os().skip(1))
         .stderr(File::create(&transcript)?)
         .status()?;
+    if status.success() {
+        return Ok(());
+    }
     let text = fs::read_to_string(transcript)?;
-    let lines: Vec<_> = text.lines().collect();
-    let tail = lines[lines.len().saturating_sub(TRANSCRIPT_TAIL_LINES)..].join("\n");
-    ensure!(status.success(), "{} has the transcript and the journals\n{tail}", logs.display());
-    Ok(())
+    let transcript = join_last(&text.lines().collect::<Vec<_>>(), TRANSCRIPT_TAIL_LINES);
+    let journals = merge_journal_tails(&logs)?;
+    bail!("{} has the transcript and the journals\n{transcript}\n{journals}", logs.display())
+}
+
+/// A command often fails because of another machine, and a CI run keeps only the output.
+fn merge_journal_tails(log_dir: &Path) -> Result<String> {
+    let mut text = String::new();
+    for entry in fs::read_dir(log_dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|e| e == "log") && !path.ends_with("transcript.log") {
+            text += &String::from_utf8_lossy(&fs::read(path)?);
+        }
+    }
+    // Each entry begins with its time, and names its process as `name[pid]`.
+    let mut lines: Vec<_> = text.lines().filter(|line| line.contains("]: ")).collect();
+    lines.sort_unstable();
+    Ok(join_last(&lines, JOURNAL_TAIL_LINES))
+}
+
+fn join_last(lines: &[&str], count: usize) -> String {
+    lines[lines.len().saturating_sub(count)..].join("\n")
 }

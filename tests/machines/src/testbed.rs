@@ -17,7 +17,7 @@ const INVITATION_PLACEHOLDER: &str = "INVITATION";
 /// This option gets the token that `tierce data setup` has printed last.
 const TOKEN_PLACEHOLDER: &str = "--join TOKEN";
 /// Readers of a CI run see only the end of the transcript, and no journal.
-const FAILURE_DIAGNOSTICS: &str = "journalctl -u tierce-agent -n 20 || true; tierce status || true";
+const FAILURE_DIAGNOSTICS: &str = "tierce status || true";
 
 /// Dropping the testbed saves the machines' journals. It does not stop the machines, which run
 /// until the sandbox exits.

@@ -43,8 +43,8 @@ pub(crate) fn failure_excerpt(log: &str) -> Vec<String> {
             || ["error", "E: ", "W: "].iter().any(|mark| line.starts_with(mark))
     };
     let errors = (0..lines.len()).filter(|index| is_error(lines[*index])).take(15);
-    // The end of a failed scenario's transcript has the cluster's status.
-    let context = |index: usize| if lines[index].contains("has the transcript") { 60 } else { 4 };
+    // A failed scenario prints the ends of its transcript and of its journals.
+    let context = |index: usize| if lines[index].contains("has the transcript") { 100 } else { 4 };
     let mut selected: BTreeSet<_> =
         errors.flat_map(|index| index.saturating_sub(1)..index + context(index)).collect();
     selected.extend(lines.len().saturating_sub(15)..lines.len());

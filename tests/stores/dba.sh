@@ -81,9 +81,17 @@ event_full-pool() {
 }
 
 event_silent-clients() {
-	local socket
-	for _ in {1..280}; do exec {socket}<>"/dev/tcp/127.0.0.1/$port"; done
+	local socket sockets=()
+	for _ in {1..280}; do
+		exec {socket}<>"/dev/tcp/127.0.0.1/$port"
+		sockets+=("$socket")
+	done
 	sleep $HOLD_SECONDS {socket}>&-
+	# The exit of 280 processes at once would stall every other cluster on the host for a second.
+	for socket in "${sockets[@]}"; do
+		exec {socket}>&-
+		sleep 0.01
+	done
 }
 
 event_hiccup() {

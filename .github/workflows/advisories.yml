@@ -17,6 +17,6 @@ jobs:
     timeout-minutes: 30
     container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
       - run: tests/run advisories

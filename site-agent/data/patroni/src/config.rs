@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use serde_saphyr::{DuplicateKeyPolicy, MergeKeyPolicy};
 use tierce_driver_api::{Context as _, Result, anyhow};
 
 pub(crate) const BASE_CONFIG_FILE: &str = "postgresql.base.conf";
@@ -73,8 +74,14 @@ impl PatroniConfig {
     }
 
     fn parse(text: &[u8]) -> Result<Self> {
+        // Patroni's parser, PyYAML, expands `<<` and keeps the last of repeated keys. The preset
+        // takes only `true` and `false` as Booleans, because Python takes the text `n` as true.
+        let options = serde_saphyr::serde_yaml! {
+            duplicate_keys: DuplicateKeyPolicy::LastWins,
+            merge_keys: MergeKeyPolicy::Merge,
+        };
         // The library's message could quote a password.
-        serde_yaml_ng::from_slice(text).map_err(|error| {
+        serde_saphyr::from_slice_with_options(text, options).map_err(|error| {
             anyhow!("line {} is invalid", error.location().map_or(1, |place| place.line()))
         })
     }
@@ -224,6 +231,8 @@ postgresql:
             ("'/pre", "'/missing/pre", "without the ticket"),
             ("  use_pg_rewind: false\n", "", "use_pg_rewind: false"),
             ("rewind: false", "rewind: 'false'", "use_pg_rewind: false"),
+            ("rewind: false", "rewind: n", "use_pg_rewind: false"),
+            ("rewind: false", "rewind: false\n  use_pg_rewind: true", "use_pg_rewind: false"),
             ("timelines: false", "timelines: true", "timelines: false"),
             ("rome", "paris", "name: rome"),
         ] {
@@ -257,6 +266,32 @@ postgresql:
         let access = config.api_access();
         assert_eq!((access.cafile, access.certfile), (Some("/ca".into()), None));
         assert_eq!(access.authentication.unwrap().password, "p");
+    }
+
+    #[test]
+    fn login_can_merge_another_one() {
+        let text = SAMPLE.replace("superuser:", "superuser: &login")
+            + "    rewind: {<<: *login, username: rewinder}\n";
+        let env = PatroniConfig::parse(text.as_bytes()).unwrap().login_env("rewind").unwrap();
+        assert!(env.contains(&("PGUSER".into(), "rewinder".into())), "{env:?}");
+        assert!(env.contains(&("PGPASSWORD".into(), "123".into())), "{env:?}");
+    }
+
+    #[test]
+    fn passwords_keep_their_spelling() {
+        for password in ["0123", "1.50", "1e3", "no", "a#b", "x:y", "${HOME}"] {
+            let text =
+                format!("ctl:\n  authentication:\n    username: u\n    password: {password}");
+            let access = PatroniConfig::parse(text.as_bytes()).unwrap().api_access();
+            assert_eq!(access.authentication.unwrap().password, password);
+        }
+    }
+
+    #[test]
+    fn empty_sections_are_valid() {
+        for text in ["", "ctl:\npostgresql:\n  pre_promote:\n  authentication:\n    rewind:\n"] {
+            PatroniConfig::parse(text.as_bytes()).unwrap();
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
+use tierce_rig::ChildProcess;
 use tierce_tests::wait::wait_for;
 
 use crate::common::{
@@ -12,6 +14,7 @@ use crate::common::{
     attach_client_namespace, can_ping_service, resolve_service_name, start_name_server,
 };
 
+const BGPD: &str = "/usr/lib/frr/bgpd";
 const MONITOR_INTERVAL_PARAM: (&str, &str) = ("interval", "400");
 
 #[test]
@@ -565,12 +568,40 @@ fn ctdb_rejects_invalid_parameters_and_missing_lock_service() {
     node.call_agent("ctdb", "stop", &[socket]).assert_exit_code(OCF_SUCCESS);
 }
 
+/// Returns the daemon, and the directory of its socket.
+fn spawn_bgpd(node: &TestNode, config: &str) -> (ChildProcess, String) {
+    let config = node.write_file("bgpd.conf", &format!("hostname site\n{config}"));
+    let [dir, pid] = ["", "bgpd.pid"].map(|file| node.temp_file_path(file).display().to_string());
+    let options = ["--no_zebra", "--skip_runas", "--vty_port=0", "--vty_socket", &dir];
+    let bgpd = node.spawn_daemon(BGPD, &[&options[..], &["-f", &config, "-i", &pid]].concat());
+    wait_for("bgpd listens", WAIT_TIMEOUT, || {
+        UnixStream::connect(node.temp_file_path("bgpd.vty")).is_ok()
+    });
+    (bgpd, dir)
+}
+
+#[test]
+fn route_without_keeper_is_not_stopped_while_frr_hangs() {
+    let Some(node) = TestNode::new("frr", &[BGPD]) else { return };
+    let (bgpd, dir) = spawn_bgpd(&node, "router bgp 65001\n");
+    let parameters = [("backend", "frr"), ("prefix", "192.0.2.10/32"), ("socket", &dir)];
+    let monitor = || node.call_agent("bgp", "monitor", &parameters);
+    bgpd.signal(Signal::SIGSTOP).unwrap();
+    monitor().assert_exit_code(OCF_NOT_RUNNING);
+
+    // A keeper that dies leaves this record of its start.
+    node.run_shell(
+        "mkdir -p /run/resource-agents; touch /run/resource-agents/tierce-bgp-bgp.route",
+    )
+    .assert_exit_code(0);
+    monitor().assert_exit_code(OCF_ERR_GENERIC);
+}
+
 /// A restart of FRR fails the monitor, so the recovery can arrive before FRR has loaded its file.
 /// The manager fences the node if the stop fails. FRR loads the file line by line, and each
 /// configuration here is one of the states in between.
 #[test]
 fn route_recovery_needs_no_fencing_while_frr_is_starting() {
-    const BGPD: &str = "/usr/lib/frr/bgpd";
     let default_instance = "router bgp 65001\n";
     let both_instances = "router bgp 65001\nexit\nrouter bgp 65001 vrf red\n";
     for (config, vrf, has_instance) in [
@@ -583,14 +614,7 @@ fn route_recovery_needs_no_fencing_while_frr_is_starting() {
     ] {
         eprintln!("the configuration is {config:?}, and the VRF is {vrf:?}");
         let Some(node) = TestNode::new("frr", &[BGPD]) else { return };
-        let config = node.write_file("bgpd.conf", &format!("hostname site\n{config}"));
-        let [dir, pid] =
-            ["", "bgpd.pid"].map(|file| node.temp_file_path(file).display().to_string());
-        let options = ["--no_zebra", "--skip_runas", "--vty_port=0", "--vty_socket", &dir];
-        let _bgpd = node.spawn_daemon(BGPD, &[&options[..], &["-f", &config, "-i", &pid]].concat());
-        wait_for("bgpd listens", WAIT_TIMEOUT, || {
-            UnixStream::connect(node.temp_file_path("bgpd.vty")).is_ok()
-        });
+        let (_bgpd, dir) = spawn_bgpd(&node, config);
         let mut parameters =
             vec![("backend", "frr"), ("prefix", "192.0.2.10/32"), ("socket", &dir), ("term", "7")];
         parameters.extend(vrf.map(|vrf| ("vrf", vrf)));

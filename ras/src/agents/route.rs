@@ -202,8 +202,15 @@ impl RouteResource {
             return keeper.monitor(self.keeper_settings).await;
         }
         let deadline = call.capped_deadline(DAEMON_REQUEST_TIMEOUT);
-        let Ok(mut announcer) = Announcer::connect(self.backend.clone(), deadline).await else {
-            return Ok(Health::Stopped);
+        let mut announcer = match Announcer::connect(self.backend.clone(), deadline).await {
+            Ok(announcer) => announcer,
+            Err(error) if is_daemon_down(&error) => return Ok(Health::Stopped),
+            // No start has announced anything here. The stop after a failure would fail too, and
+            // cause fencing.
+            Err(_) if matches!(call.state_file_path("route").try_exists(), Ok(false)) => {
+                return Ok(Health::Stopped);
+            }
+            Err(error) => return Err(error.into()),
         };
         for prefix in &self.prefixes {
             let status = announcer.query_route_status(*prefix, deadline).await?;
@@ -230,17 +237,16 @@ impl RouteResource {
             .advertise_and_wait(&self.prefixes, Advertisement::Withdrawn, call.deadline)
             .await
         {
-            Err(AnnounceError::Daemon(
-                RouterError::Unreachable { daemon, .. } | RouterError::NotStarted { daemon, .. },
-            )) => {
+            Err(error) if is_daemon_down(&error) => {
                 let may_outlive = match std::fs::read_to_string(&state_file) {
                     Ok(text) => text == MAY_OUTLIVE_DAEMON_MARKER,
                     Err(error) => error.kind() != std::io::ErrorKind::NotFound,
                 };
                 if may_outlive {
                     return Err(ActionError::generic(format!(
-                        "{daemon} is down, and neighbours may keep its route over a restart; this \
-                         node has to be fenced"
+                        "{} is down, and neighbours may keep its route over a restart; this node \
+                         has to be fenced",
+                        self.backend.label()
                     )));
                 }
             }
@@ -248,6 +254,14 @@ impl RouteResource {
         }
         files::remove_if_exists(&state_file)
     }
+}
+
+/// False for a timeout, because a slow daemon goes on announcing its routes.
+fn is_daemon_down(error: &AnnounceError) -> bool {
+    matches!(
+        error,
+        AnnounceError::Daemon(RouterError::Unreachable { .. } | RouterError::NotStarted { .. })
+    )
 }
 
 impl From<AnnounceError> for ActionError {

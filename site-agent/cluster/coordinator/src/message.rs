@@ -9,7 +9,7 @@ use crate::lease::RemainingLease;
 use crate::node_list::NodeList;
 use crate::site_file::SiteFileChange;
 
-/// Its text is only the name of a variant, which tells an operator nothing.
+/// Do not log this: its `Display` prints only the name of a variant.
 pub(crate) type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 pub(crate) type EncodeError = postcard::SerializerError<!, !>;
 

@@ -139,18 +139,24 @@ fn classify_error(error: &ureq::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
     fn client_hello_is_small() {
-        let config = rustls::ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(rustls::RootCertStore::empty())
-            .with_no_client_auth();
-        let name = "bmc.example.net".try_into().unwrap();
-        let mut client = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
-        let hello_bytes = client.write_tls(&mut Vec::new()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = ("127.0.0.1", listener.local_addr().unwrap().port());
+        let bmc = std::thread::spawn(move || {
+            let mut record_header = [0; 5];
+            listener.accept().unwrap().0.read_exact(&mut record_header).unwrap();
+            u16::from_be_bytes([record_header[3], record_header[4]])
+        });
+        let (trust, timeout) = (CertificateTrust::Insecure, Duration::from_secs(30));
+        let mut service = HttpsService::new(address, ("user", "secret"), &trust, timeout).unwrap();
+        assert!(service.request("/redfish/v1", None).is_err());
+        let hello_bytes = bmc.join().unwrap();
         assert!(hello_bytes < 600, "{hello_bytes}");
     }
 }

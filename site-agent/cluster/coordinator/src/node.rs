@@ -329,6 +329,11 @@ impl Node {
         tag
     }
 
+    fn submit_status_in_ring(&mut self, changes: Vec<StatusChange>) -> u64 {
+        let ring_seq = self.ring_quorum_state().ring_seq;
+        self.submit_to_ring(&Message::StatusInRing { ring_seq, changes }, Guarantee::Agreed)
+    }
+
     fn submit_encoded(&mut self, tag: u64, payload: Bytes, guarantee: Guarantee) {
         self.undelivered_messages.insert(tag, (payload.clone(), guarantee));
         self.pending_effects.push_back(Effect::Submit { tag, payload, guarantee });
@@ -471,6 +476,7 @@ impl Node {
         if !is_up_to_date {
             self.stop_local_agent("the site continued in another partition without this node");
             self.replica.start_awaiting_snapshot();
+            self.fail_pending_releases();
             self.pending_effects.push_back(Effect::CancelOperations);
             self.running_operations.clear();
             self.running_fencings.clear();
@@ -541,10 +547,9 @@ impl Node {
         let quorate = self.ring_quorum_state().is_quorate;
         let known = is_true(self.replica.cib().root().attr("have-quorum"));
         if self.controller.is_some() && known != quorate {
-            let quorum = Message::Status(vec![StatusChange::Quorum(quorate)]);
             // Tracking the tag delays the next plan until the CIB shows the new quorum state. A
             // plan based on the old state could fence nodes without quorum.
-            let tag = self.submit_to_ring(&quorum, Guarantee::Agreed);
+            let tag = self.submit_status_in_ring(vec![StatusChange::Quorum(quorate)]);
             self.message_tags_blocking_plan.insert(tag);
         }
     }

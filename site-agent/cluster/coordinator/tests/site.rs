@@ -9,6 +9,7 @@ mod fencing;
 mod node_loss;
 mod push;
 mod sim;
+mod thaw;
 
 use std::time::Duration;
 

@@ -50,6 +50,8 @@ impl Node {
             ring_at_delivery: ring,
             is_from_stable_quorate_ring: is_safe,
         };
+        // The ring keeps a node's unsent messages while that node is frozen or cut off.
+        let is_sender_joining = self.joining_node_ids.contains(&delivery.sender.0);
         // Snapshot chunks and lease messages are handled at once, even while the node waits for a
         // snapshot.
         let received = match received.message {
@@ -83,6 +85,16 @@ impl Node {
                 if to == self.name {
                     self.leases.handle_pull_response(pull_id, leases);
                 }
+                return;
+            }
+            // Only a coordinator sends these, so they are from an earlier ring.
+            Message::Command { .. } | Message::ReleaseFinished { .. } if is_sender_joining => {
+                return;
+            }
+            Message::StatusInRing { ring_seq, .. }
+                if is_sender_joining && ring_seq != ring.ring_seq =>
+            {
+                self.message_tags_blocking_plan.retain(|tag| Some(*tag) != delivery.local_tag);
                 return;
             }
             message => DeliveredMessage { message, ..received },
@@ -183,7 +195,7 @@ impl Node {
             | Message::DiscardJournal) => {
                 self.apply_agent_message(message, local_tag, ring, is_safe);
             }
-            Message::Status(changes) => {
+            Message::Status(changes) | Message::StatusInRing { changes, .. } => {
                 self.apply_status_message(clock, &changes, local_tag, ring, is_controller_write);
             }
             Message::Patch(text) => {

@@ -152,7 +152,10 @@ impl Node {
         mut changes: Vec<StatusChange>,
     ) {
         self.leases.last_release_request_times.insert(ticket.clone(), clock.monotonic);
-        if self.replica.is_awaiting_snapshot() {
+        // An agent that has lost its role does not know that its successor has renewed the lease.
+        let is_agent_replaced = self.is_agent_stopping
+            && self.active_agent_node().is_some_and(|node| node != self.name);
+        if self.replica.is_awaiting_snapshot() || is_agent_replaced {
             return self.respond(request_id, Err(ChangeError::Joining));
         }
         let state = self.ticket_states().find(|t| t.id() == Some(&ticket));
@@ -172,8 +175,16 @@ impl Node {
             RELEASING_ATTRIBUTE,
             Some("true".to_owned()),
         ));
-        self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
+        self.submit_status_in_ring(changes);
         self.release_request_ids_by_ticket.entry(ticket).or_default().push(request_id);
+    }
+
+    /// Call this when the node loses its replica, because the other nodes then ignore its releases.
+    pub(super) fn fail_pending_releases(&mut self) {
+        let pending = std::mem::take(&mut self.release_request_ids_by_ticket);
+        for request_id in pending.into_values().flatten() {
+            self.respond(request_id, Err(ChangeError::Joining));
+        }
     }
 
     /// Allows the ticket's released term to be held again. A request made before the latest release
@@ -378,9 +389,13 @@ impl Node {
             self.leased_tickets().filter(expired).map(|(t, _)| t.to_owned()).collect();
         for ticket in expired {
             self.leases.forget_lease(&ticket);
+            // A joining node has missed the renewals. The other nodes enforce their own leases, and
+            // the guard enforces this one.
+            if self.replica.is_awaiting_snapshot() {
+                continue;
+            }
             self.raise_alarm(format!("the lease of {ticket} has expired: stopping its resources"));
-            let changes = vec![ticket_revocation_change(&ticket)];
-            self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
+            self.submit_status_in_ring(vec![ticket_revocation_change(&ticket)]);
         }
         if self.ring_view.is_some() && self.next_lease_pull_at().is_some_and(|due| due <= now) {
             self.pull_leases(now);

@@ -147,8 +147,8 @@ impl SiteBackend for NativeCluster {
         self.grant_leases_to_nodes(running, CLUSTER_REQUEST_TIMEOUT).await
     }
 
-    /// A node that thaws can deliver the release of its former active agent, or of that agent's
-    /// guard, after this agent has adopted the ticket. Only a new start reopens the term.
+    /// Any node can release a ticket, for example at an operator's request. Only a new start
+    /// reopens the term.
     fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<CorrectiveAction> {
         if state.is_released {
             let note = "a node has released the ticket, but this site holds it: it starts again";

@@ -14,7 +14,7 @@ use tierce_config::Config;
 use tierce_member::{Host, MemberHandle};
 use tierce_remedy::Tierce;
 use tierce_ticket::headroom::{DelayCause, Lapse};
-use tierce_ticket::ids::{MemberName, SessionId, Term, TicketId, TicketName};
+use tierce_ticket::ids::{LogIndex, MemberName, SessionId, Term, TicketId, TicketName};
 use tierce_ticket::limits::MAX_NOTE_BYTES;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::registry::Registry;
@@ -186,6 +186,8 @@ pub(crate) struct AgentContext {
     pub(crate) state_change_counter: watch::Sender<u64>,
     /// Wakes the task that publishes this site's faults.
     pub(crate) health_changed: Notify,
+    /// The ledger entry up to which the runner knows the other sites' prefixes.
+    pub(crate) remote_prefixes_index: tokio::sync::Mutex<Option<LogIndex>>,
     state: Mutex<AgentState>,
 }
 
@@ -215,6 +217,7 @@ impl AgentContext {
             main_loop_requests: requests,
             state_change_counter: watch::Sender::new(0),
             health_changed: Notify::new(),
+            remote_prefixes_index: tokio::sync::Mutex::default(),
             state: Mutex::default(),
         }
     }

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 
 use super::Agent;
 use super::config_loader::{find_unreachable_member, load_config};
+use super::standby_routes::{has_standby_route, refresh_remote_prefixes};
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
@@ -212,6 +213,10 @@ impl Agent {
             return Err(ReloadError::LendingChanged(name));
         }
         reject_new_endpoint_conflict(&self.shared, new.clone()).await?;
+        // Another site may have changed its prefixes a moment ago.
+        refresh_remote_prefixes(&self.shared, has_standby_route(&old))
+            .await
+            .ok_or(ReloadError::MemberBusy)?;
         self.reject_unsafe_freeze_changes(&new, &runs).await?;
         let regression = |t: &TicketConfig| {
             let run = runs.get(&t.name).map(|run| (&run.protection_assessment, run.is_active()));

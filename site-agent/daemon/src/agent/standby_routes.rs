@@ -12,7 +12,7 @@ use crate::limits::{HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL};
 use crate::shared::AgentContext;
 use crate::snapshot::MemberSnapshot;
 
-fn has_standby_route(config: &Config) -> bool {
+pub(super) fn has_standby_route(config: &Config) -> bool {
     config
         .tickets
         .iter()
@@ -26,7 +26,6 @@ pub(super) async fn monitor_remote_prefixes(shared: Arc<AgentContext>) {
     let mut changed = shared.state_change_counter.subscribe();
     let mut config = shared.config();
     let mut is_needed = has_standby_route(&config);
-    let mut read_at = None;
     loop {
         sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         let _ = timeout(HOUSEKEEPING_INTERVAL, changed.changed()).await;
@@ -34,23 +33,33 @@ pub(super) async fn monitor_remote_prefixes(shared: Arc<AgentContext>) {
             config = shared.config();
             is_needed = has_standby_route(&config);
         }
-        if !is_needed && read_at.is_none() {
-            continue;
-        }
-        let read = shared.member.inspect(move |member, now| {
-            let registry = member.registry().filter(|_| {
-                is_needed
-                    && MemberSnapshot::capture_without_tickets(member, now).reaches_majority()
-                    && (read_at.is_some() || member.is_caught_up())
-            });
-            let applied = registry.map(Registry::last_applied);
-            let prefixes = |registry| RemotePrefixes::by_ticket(registry, &member.settings().name);
-            (applied != read_at).then(|| (applied, registry.map(prefixes)))
-        });
-        let Some(change) = read.await else { return };
-        if let Some((applied, prefixes)) = change {
-            shared.runner.set_remote_prefixes(prefixes);
-            read_at = applied;
+        if refresh_remote_prefixes(&shared, is_needed).await.is_none() {
+            return;
         }
     }
+}
+
+/// Passes the ledger's prefixes to the runner if they may have changed. Returns `None` if the
+/// member does not answer.
+pub(super) async fn refresh_remote_prefixes(shared: &AgentContext, is_needed: bool) -> Option<()> {
+    let mut known_index = shared.remote_prefixes_index.lock().await;
+    let read_at = *known_index;
+    if !is_needed && read_at.is_none() {
+        return Some(());
+    }
+    let read = shared.member.inspect(move |member, now| {
+        let registry = member.registry().filter(|_| {
+            is_needed
+                && MemberSnapshot::capture_without_tickets(member, now).reaches_majority()
+                && (read_at.is_some() || member.is_caught_up())
+        });
+        let applied = registry.map(Registry::last_applied);
+        let prefixes = |registry| RemotePrefixes::by_ticket(registry, &member.settings().name);
+        (applied != read_at).then(|| (applied, registry.map(prefixes)))
+    });
+    if let Some((applied, prefixes)) = read.await? {
+        shared.runner.set_remote_prefixes(prefixes);
+        *known_index = applied;
+    }
+    Some(())
 }

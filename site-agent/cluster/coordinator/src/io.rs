@@ -283,6 +283,8 @@ pub enum ChangeError {
     /// The request to reopen a term is too old, or predates the ticket's latest release, or the
     /// local agent is no longer active.
     StaleReopen,
+    /// The local agent is exiting, and the agent on the named node has taken its role over.
+    AgentReplaced(String),
     /// Fencing the named node would leave the site without quorum.
     NeededForQuorum(String),
     /// These resources may still run under the ticket that was to be released.
@@ -326,6 +328,9 @@ impl Diagnose for ChangeError {
             Self::StaleReopen => Diagnosis::nothing_changed(
                 "the request is outdated, or this node's agent is not active",
             ),
+            Self::AgentReplaced(node) => {
+                Diagnosis::nothing_changed(format!("the agent on {node} now acts for this site"))
+            }
             Self::NeededForQuorum(node) => {
                 Diagnosis::nothing_changed(format!("without {node} the site would have no quorum"))
             }

@@ -122,9 +122,9 @@ pub enum Message {
         /// Describes the fencing to nodes that have missed its start.
         history_entry: Box<StatusChange>,
     },
-    /// Like `Status`, for changes that stop resources, and that the sender has derived from its own
-    /// state in the ring `ring_seq`. Ignored if the sender has lost its replica since then: it was
-    /// frozen or cut off, and the other nodes have continued without it.
+    /// Like `Status`, for changes of tickets and quorum that the sender has decided in the ring
+    /// `ring_seq`. Ignored if the sender has lost its replica since then: it was frozen or cut off,
+    /// and the other nodes have continued without it.
     StatusInRing {
         ring_seq: u64,
         changes: Vec<StatusChange>,

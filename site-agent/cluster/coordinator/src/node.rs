@@ -77,6 +77,8 @@ pub struct Node {
     /// Ids of the members that needed a snapshot when this ring formed, because they have just
     /// started or come from another partition than the winning replica.
     joining_node_ids: Vec<u32>,
+    /// This node has requested another snapshot within this ring.
+    is_resynchronizing: bool,
     /// The snapshot chunks that remain to be sent. Each is submitted when the previous one has been
     /// delivered.
     unsent_snapshot_chunks: VecDeque<Message>,
@@ -138,6 +140,7 @@ impl Node {
             messages_to_resubmit: BTreeMap::new(),
             undelivered_messages: BTreeMap::new(),
             joining_node_ids: Vec::new(),
+            is_resynchronizing: false,
             unsent_snapshot_chunks: VecDeque::new(),
             is_snapshot_in_flight: false,
             received_snapshot_bytes: Vec::new(),
@@ -469,6 +472,7 @@ impl Node {
         let incumbent = up_to_date.iter().find(|(_, _, announcement)| announcement.is_coordinator);
         self.coordinator_id = incumbent.or(up_to_date.first()).map(|(id, _, _)| *id);
         self.joining_node_ids = joiners.iter().map(|(id, _, _)| id.0).collect();
+        self.is_resynchronizing = false;
         self.unsent_snapshot_chunks.clear();
         self.received_snapshot_bytes.clear();
         let is_up_to_date = up_to_date.iter().any(|(id, _, _)| *id == self.id);
@@ -492,7 +496,8 @@ impl Node {
     fn record_membership_in_cib(&mut self) {
         let members: Vec<(u32, String)> = self.member_names().into_iter().collect();
         let ring = self.ring_quorum_state();
-        self.replica.record_membership(&members, &self.joining_node_ids, ring);
+        let joining = if self.is_resynchronizing { &[][..] } else { &self.joining_node_ids };
+        self.replica.record_membership(&members, joining, ring);
     }
 
     fn send_snapshot(&mut self) {

@@ -94,7 +94,11 @@ impl Node {
             Message::StatusInRing { ring_seq, .. }
                 if is_sender_joining && ring_seq != ring.ring_seq =>
             {
-                self.message_tags_blocking_plan.retain(|tag| Some(*tag) != delivery.local_tag);
+                let Some(tag) = delivery.local_tag else { return };
+                self.message_tags_blocking_plan.remove(&tag);
+                if let Some(request_id) = self.request_ids_by_tag.remove(&tag) {
+                    self.respond(request_id, Err(ChangeError::Joining));
+                }
                 return;
             }
             message => DeliveredMessage { message, ..received },
@@ -261,7 +265,7 @@ impl Node {
                     // Installing a snapshot discards the resource history of all
                     // `joining_node_ids`. That was already done when this ring formed, and must not
                     // be repeated.
-                    self.joining_node_ids.clear();
+                    self.is_resynchronizing = true;
                     self.received_snapshot_bytes.clear();
                     self.replica.start_awaiting_snapshot();
                     self.update_coordinator_role();

@@ -97,7 +97,12 @@ impl Node {
         if is_draining {
             changes.extend(draining_attribute_changes(ticket, false));
         }
-        self.submit_status_changes(request_id, changes);
+        self.submit_ticket_request(request_id, changes);
+    }
+
+    fn submit_ticket_request(&mut self, request_id: u64, changes: Vec<StatusChange>) {
+        let tag = self.submit_status_in_ring(changes);
+        self.request_ids_by_tag.insert(tag, request_id);
     }
 
     fn is_granted_under_term(&self, ticket: &str, term: u64) -> bool {
@@ -152,11 +157,14 @@ impl Node {
         mut changes: Vec<StatusChange>,
     ) {
         self.leases.last_release_request_times.insert(ticket.clone(), clock.monotonic);
-        // An agent that has lost its role does not know that its successor has renewed the lease.
-        let is_agent_replaced = self.is_agent_stopping
-            && self.active_agent_node().is_some_and(|node| node != self.name);
-        if self.replica.is_awaiting_snapshot() || is_agent_replaced {
+        if self.replica.is_awaiting_snapshot() {
             return self.respond(request_id, Err(ChangeError::Joining));
+        }
+        // An agent that has lost its role does not know that its successor has renewed the lease.
+        if self.is_agent_stopping
+            && let Some(node) = self.active_agent_node().filter(|node| *node != self.name)
+        {
+            return self.respond(request_id, Err(ChangeError::AgentReplaced(node.to_owned())));
         }
         let state = self.ticket_states().find(|t| t.id() == Some(&ticket));
         let term = state.and_then(|t| numeric_attribute(t, "term")).unwrap_or(0);
@@ -204,7 +212,10 @@ impl Node {
         if overtaken || requested_at + LEASE_WAIT_TIMEOUT < now || !self.is_local_agent_active() {
             return self.respond(request_id, Err(ChangeError::StaleReopen));
         }
-        self.submit_status_changes(
+        if self.replica.is_awaiting_snapshot() {
+            return self.respond(request_id, Err(ChangeError::Joining));
+        }
+        self.submit_ticket_request(
             request_id,
             vec![ticket_attribute_change(ticket, RELEASED_TERM_ATTRIBUTE, None)],
         );

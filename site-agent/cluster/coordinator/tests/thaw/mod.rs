@@ -1,5 +1,6 @@
 //! Tests of a node that thaws after its lease, while the other nodes have kept the ticket.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tierce_coordinator::{ChangeError, Input};
@@ -69,7 +70,8 @@ fn replaced_agent_cannot_release_while_it_exits() {
     assert!(has_rejoined, "{:#?}", site.log);
     request_release(&mut site, frozen);
     renew_for(&mut site, host, TICKET_LEASE_MS);
-    assert_eq!(site.responses_by_request_id[&RELEASE_REQUEST_ID], Err(ChangeError::Joining));
+    let response = &site.responses_by_request_id[&RELEASE_REQUEST_ID];
+    assert_matches!(response, Err(ChangeError::AgentReplaced(_)));
     assert_eq!(site.resource_host("r1"), Some(host), "{:#?}", site.log);
 }
 

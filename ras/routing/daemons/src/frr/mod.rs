@@ -441,6 +441,24 @@ impl FrrClient {
         })
     }
 
+    /// Returns true if zebra has died, and a new route would need it. A zebra that has never run
+    /// has no socket, and bgpd then works without it.
+    async fn lacks_zebra(&mut self, deadline: Instant) -> Result<bool, RouterError> {
+        let zebra_deadline = deadline.min(Instant::now() + ZEBRA_REQUEST_TIMEOUT);
+        let zebra = Self::connect(self.settings.clone(), "zebra", zebra_deadline).await;
+        if !matches!(zebra, Err(RouterError::Unreachable { .. }))
+            || !self.settings.socket_dir.join("zebra.vty").exists()
+        {
+            return Ok(false);
+        }
+        if self.settings.protocol == RoutingProtocol::Ospf {
+            return Ok(true);
+        }
+        let config = self.run_command("show running-config", deadline).await?;
+        Ok(commands::has_import_check(&config, self.settings.vrf.as_deref())
+            || config.lines().any(|line| line.trim().starts_with("bgp suppress-fib-pending")))
+    }
+
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
@@ -451,6 +469,15 @@ impl FrrClient {
             vec![assess_version(&self.run_command("show version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
         assessments.extend(PreflightAssessment::from_peer_states(&report));
+        // A route that the neighbours have already outlasts zebra.
+        let is_exported = report.peers.iter().any(|peer| peer.advertised_metric.is_some());
+        if !is_exported && self.lacks_zebra(deadline).await? {
+            assessments.push(PreflightAssessment::bad(
+                PreflightCheck::Version,
+                format!("zebra is down, so FRR would not send {prefix}"),
+                "restart FRR",
+            ));
+        }
         match self.settings.protocol {
             RoutingProtocol::Bgp => {
                 let neighbours = self.query_bgp_neighbours(prefix, deadline).await?;
@@ -551,7 +578,7 @@ fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
         return PreflightAssessment::bad(
             PreflightCheck::ExportPolicy,
             format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
-            "add the required lines (see docs/how-to/switchover.md)",
+            "add the lines that `tierce route setup` prints",
         );
     }
     let message =
@@ -570,7 +597,7 @@ fn assess_redistribution(
         None => PreflightAssessment::bad(
             PreflightCheck::Configuration,
             format!("ospfd redistributes no connected routes by route map {map}"),
-            "add the required lines (see docs/how-to/switchover.md)",
+            "add the lines that `tierce route setup` prints",
         ),
     }
 }

@@ -53,6 +53,20 @@ fn preflight_finds_graceful_restart_and_a_missing_policy_in_frr() {
 }
 
 #[test]
+fn preflight_finds_a_dead_zebra() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/bgpd"]) else { return };
+    let site = SiteDaemon::frr_bgp(&lab, "router bgp 65001\n bgp suppress-fib-pending\nexit\n");
+    lab.run_at_site(async || {
+        site.start();
+        let is_reported =
+            async || failed_preflight_checks(&site).await.contains(&PreflightCheck::Version);
+        assert!(!is_reported().await);
+        site.kill_zebra();
+        wait_for_async("the preflight names zebra", WAIT_TIMEOUT, is_reported).await;
+    });
+}
+
+#[test]
 fn preflight_finds_an_address_in_an_ospf_area_and_graceful_restart_in_frr() {
     let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
     let options = "interface lo\n ip ospf area 0\nexit\nrouter ospf\n graceful-restart\nexit\n";

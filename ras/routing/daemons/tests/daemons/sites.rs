@@ -20,7 +20,7 @@ pub(crate) struct SiteDaemon<'a> {
     name: &'static str,
     command: Vec<String>,
     process: Mutex<Option<DaemonProcess>>,
-    _zebra: Option<DaemonProcess>,
+    zebra: Option<DaemonProcess>,
 }
 
 pub(crate) fn parse_prefix(text: &str) -> IpNet {
@@ -29,14 +29,11 @@ pub(crate) fn parse_prefix(text: &str) -> IpNet {
 
 impl<'a> SiteDaemon<'a> {
     fn new(lab: &'a Lab, daemon: DaemonSettings, name: &'static str, command: Vec<String>) -> Self {
-        Self {
-            daemon_settings: daemon,
-            lab,
-            name,
-            command,
-            process: Mutex::new(None),
-            _zebra: None,
-        }
+        Self { daemon_settings: daemon, lab, name, command, process: Mutex::new(None), zebra: None }
+    }
+
+    pub(crate) fn kill_zebra(&self) {
+        self.zebra.as_ref().unwrap().send_signal(nix::sys::signal::Signal::SIGKILL);
     }
 
     pub(crate) fn start(&self) {
@@ -105,7 +102,7 @@ impl<'a> SiteDaemon<'a> {
         let rest = if options.is_empty() { &required } else { options };
         lab.write_file("bgpd.conf", &format!("{base}{rest}"));
         Self {
-            _zebra: Some(start_zebra(lab)),
+            zebra: Some(start_zebra(lab)),
             ..Self::new(lab, daemon, "bgpd", frr_command(lab, "bgpd"))
         }
     }
@@ -123,7 +120,7 @@ impl<'a> SiteDaemon<'a> {
         let required = daemon.required_config_lines(parse_prefix(SERVICE_V4));
         lab.write_file("ospfd.conf", &format!("{base}{required}{options}"));
         let command = frr_command(lab, "ospfd");
-        Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
+        Self { zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
     }
 
     /// Runs ospf6d without ospfd.
@@ -138,7 +135,7 @@ impl<'a> SiteDaemon<'a> {
         let required = daemon.required_config_lines(parse_prefix(SERVICE_V6));
         lab.write_file("ospf6d.conf", &format!("{base}{required}"));
         let command = frr_command(lab, "ospf6d");
-        Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospf6d", command) }
+        Self { zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospf6d", command) }
     }
 
     /// `options` are appended to the neighbour's section of `gobgp.toml`.

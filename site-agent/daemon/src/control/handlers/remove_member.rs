@@ -17,6 +17,7 @@ use super::{HandlerResult, RequestContext, parse_name};
 use crate::authority::update_revocation_list;
 use crate::control::response::{self, RequestError, error_view, exit_code, usage_error};
 use crate::keys::proposal::change_key_list;
+use crate::snapshot::MemberSnapshot;
 
 const MEMBER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,6 +38,7 @@ impl RequestContext<'_> {
                 remedy!("at another site: {}", Tierce::SitesRemove(&member)),
             )));
         }
+        self.reject_loss_of_majority(parse_name(member)?).await?;
         let location = self.key_list().and_then(|list| list.authority_location);
         let mut authorities = self.find_authority_sites().await;
         authorities.extend(location.map(|at| at.site));
@@ -75,6 +77,36 @@ impl RequestContext<'_> {
             ));
         }
         Ok(self.success_reply(messages.join("; "), index, None))
+    }
+
+    /// A removal takes effect before it is committed. Without a majority of the remaining voters,
+    /// it could neither finish nor be undone, and all leases would expire.
+    async fn reject_loss_of_majority(&self, removed: MemberName) -> Result<(), RequestError> {
+        let read = self.shared.member.inspect(MemberSnapshot::capture_without_tickets);
+        let state = read.await.ok_or_else(response::member_stopped_error)?;
+        let Some(mut remaining) = state.ledger_configuration.clone() else { return Ok(()) };
+        // A connection outlives a cut, so the voter must also have answered a recent renewal.
+        let fresh_until = state.now.holder + remaining.timing.usable_lease() / 2;
+        let is_answering = |name: &MemberName| {
+            *name == state.local_name
+                || state.connected_peers.contains_key(name)
+                    && state.voter_lease(name).is_none_or(|v| v.expires_at > Some(fresh_until))
+        };
+        let had_majority = remaining.has_reachable_majority(is_answering);
+        remaining.voters.retain(|_, voter| voter.name != removed);
+        // The ledger has its own refusal for a cluster without a majority.
+        if !had_majority || remaining.has_reachable_majority(is_answering) {
+            return Ok(());
+        }
+        let silent = remaining.voters.values().filter(|voter| !is_answering(&voter.name));
+        let silent = silent.map(|voter| voter.name.as_str()).collect::<Vec<_>>().join(", ");
+        Err(RequestError::from(error_view(
+            exit_code::NOT_NOW,
+            format!("without {removed}, no majority would remain, and all services would stop"),
+            "nothing has changed",
+            Tierce::Sites,
+            remedy!("first bring back or remove what does not answer: {silent}"),
+        )))
     }
 
     /// A connected site counts as the authority if it serves a revocation list.

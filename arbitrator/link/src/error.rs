@@ -70,7 +70,7 @@ impl Diagnose for LinkError {
                      {running}"
                 ))
                 .with_effect("the old certificate stays in use")
-                .with_remedy(remedy!("restart to change identity"))
+                .with_remedy(remedy!("restore the files of {running} before the next start"))
             }
             Self::TooManyTenants { limit } => {
                 Diagnosis::new(format!("this link has reached its limit of {limit} tenants"))

@@ -66,6 +66,15 @@ impl MemberCredentials {
         })
     }
 
+    /// True if the stored list of keys shows that the other members would refuse this certificate,
+    /// because its key is not listed and another authority has signed it.
+    pub fn is_from_foreign_authority(&self) -> bool {
+        let der = self.certified_key.cert.first().map_or(&[][..], |der| der);
+        self.key_list.as_ref().is_some_and(|list| {
+            !list.is_listed(&self.cert_info) && !is_signed_by(der, &list.authority)
+        })
+    }
+
     /// Peers accept a listed key whatever the dates and the issuer of its certificate.
     pub fn is_key_listed(&self) -> bool {
         self.key_list.as_ref().is_some_and(|list| list.is_listed(&self.cert_info))

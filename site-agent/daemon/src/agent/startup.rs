@@ -196,15 +196,11 @@ pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut SignalLis
 /// check at startup, the problem would show only when the other nodes are lost.
 pub(super) fn require_site_certificate(config: &Config) -> Result<(), StartError> {
     let file = config.pki_dir().join(CERT_FILE);
-    let reason = match MemberCredentials::load(&config.pki_dir()).map(|dir| dir.cert_info.identity)
-    {
-        Ok(identity)
-            if identity.name.as_str() == config.site
-                && identity.tenant.as_str() == config.tenant =>
-        {
-            return Ok(());
+    let reason = match MemberCredentials::load(&config.pki_dir()) {
+        Ok(stored) => {
+            return crate::keys::check_identity(config, &stored)
+                .map_err(StartError::NoSiteCertificate);
         }
-        Ok(identity) => format!("{} belongs to {identity}", file.display()),
         Err(_) if !file.exists() => format!("{} is missing", file.display()),
         Err(e) => e.to_string(),
     };

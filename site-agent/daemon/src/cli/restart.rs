@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tierce_api::control::{CommandSuccess, ControlOp, ErrorView, RestartMode};
 use tierce_config::{Config, SiteKind};
-use tierce_link::pki::MemberCredentials;
+use tierce_link::pki::{KEY_FILE, MemberCredentials};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{CallError, blocking};
 use tierce_sys::program;
@@ -146,7 +146,8 @@ pub(crate) fn check_start(config_path: &Path) -> Result<(), Box<dyn Error>> {
     if let Some(finding) = unknown_data_format_finding(&config) {
         return Err(finding.text.into());
     }
-    MemberCredentials::load(&config.pki_dir())?;
+    crate::keys::check_credentials(&config, &MemberCredentials::load(&config.pki_dir())?)?;
+    tierce_store::secret::check_permissions(&config.pki_dir().join(KEY_FILE))?;
     tierce_store::check_free_space(&store_dir(&config))?;
     if config.guard.is_enabled() && config.guard.program.is_none() {
         let mut guard = Command::new(program::installed_path().with_file_name("tierce-guard"));

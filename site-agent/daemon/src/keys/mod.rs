@@ -13,8 +13,10 @@ use std::time::{Duration, SystemTime};
 
 use tierce_config::Config;
 use tierce_link::link::{AuthorityOffer, NodeOffer, RingKeySuffix, TrustState};
-use tierce_link::pki::{AuthorityLocation, Certificate, Fingerprint, KeyList, MemberCredentials};
-use tierce_link::{Link, Tenant};
+use tierce_link::pki::{
+    AuthorityLocation, CERT_FILE, Certificate, Fingerprint, KeyList, MemberCredentials,
+};
+use tierce_link::{Link, Role, Tenant};
 use tierce_sys::task::spawn_blocking;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -46,6 +48,26 @@ pub(crate) struct KeyManager {
     next_renewal_at: Instant,
     last_error: String,
     are_files_unusable: bool,
+}
+
+/// Fails if an agent with these credentials would not start, or would get no connection.
+pub(crate) fn check_credentials(config: &Config, stored: &MemberCredentials) -> Result<(), String> {
+    check_identity(config, stored)?;
+    if stored.is_from_foreign_authority() {
+        let file = config.pki_dir().join(CERT_FILE);
+        return Err(format!("{} comes from another authority", file.display()));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_identity(config: &Config, stored: &MemberCredentials) -> Result<(), String> {
+    let identity = &stored.cert_info.identity;
+    if (identity.tenant.as_str(), identity.role, identity.name.as_str())
+        == (config.tenant.as_str(), Role::Site, config.site.as_str())
+    {
+        return Ok(());
+    }
+    Err(format!("{} belongs to {identity}", config.pki_dir().join(CERT_FILE).display()))
 }
 
 impl KeyManager {
@@ -113,7 +135,8 @@ impl KeyManager {
         self.next_file_check_at = Instant::now() + FILE_CHECK_INTERVAL;
         let dir = config.pki_dir();
         let stored = spawn_blocking(move || MemberCredentials::load(&dir)).await?;
-        self.are_files_unusable = stored.is_err();
+        self.are_files_unusable =
+            !stored.as_ref().is_ok_and(|stored| check_credentials(config, stored).is_ok());
         let stored = stored?;
         let is_loaded = self.link.trust_state(&self.tenant).is_some_and(|trust| {
             trust.local_certificate().info == stored.cert_info

@@ -111,8 +111,8 @@ impl AgentSnapshot {
 
     pub(super) fn unusable_key_files_finding(&self) -> Option<Finding> {
         self.local.keys.are_files_unusable.then(|| {
-            let text = "the key files are missing or damaged, so the agent cannot start again";
-            Finding::site_fault(text, Tierce::Doctor)
+            let text = "the key files are missing, damaged or foreign, so a restart would fail";
+            Finding::site_fault(text, remedy!("see why: tierce-agent restart --dry-run"))
         })
     }
 

@@ -1,13 +1,11 @@
 //! Compares two configurations to decide which changes a reload may apply.
 //!
-//! Members, lease times and the tenant belong to the whole cluster. Changing them in one file would
-//! make this member disagree with the others. So a reload refuses such a change, and says how to
-//! make it instead. A member's addresses may change; this member then tries the new ones too. The
-//! agent's directories and sockets cannot change, because they are in use.
+//! Lease times, the tenant and the members' roles belong to the whole cluster. Changing them in one
+//! file would make this member disagree with the others. So a reload refuses such a change, and
+//! says how to make it instead. The list of members and their addresses may change, because they
+//! only say whom to dial. The agent's directories and sockets cannot, because they are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use tierce_remedy::Verb;
 
 use crate::check::{DiagnosticLevel, check_config};
 use crate::types::{Config, TicketConfig};
@@ -56,18 +54,11 @@ impl Config {
             "the lease times (profile, timing)",
             "change them in the files of all sites, then restart one agent after the other",
         );
-        let names = |c: &Config| -> Vec<_> {
-            c.founding_plan().members.into_iter().map(|m| (m.name, m.role)).collect()
-        };
-        require_unchanged(
-            names(self) == names(new),
-            "the members",
-            &format!(
-                "they change one at a time (R11): {} or {}",
-                Verb::SitesAdmit,
-                Verb::SitesRemove
-            ),
-        );
+        let keeps_roles = self
+            .members
+            .iter()
+            .all(|old| new.members.iter().all(|new| new.name != old.name || new.role == old.role));
+        require_unchanged(keeps_roles, "the role of a member", "add a member with another name");
         refused
     }
 
@@ -162,7 +153,7 @@ mod tests {
         let current = unvalidated_config_with_edit("tenant", "tenant");
         for (from, to, expected) in [
             ("profile = \"metro-fast\"", "profile = \"lan\"", "lease times"),
-            ("name = \"rome\"", "name = \"lyon\"", "R11"),
+            ("role = \"arbitrator\"", "role = \"site\"", "the role of a member"),
             ("\"0.0.0.0:7800\"", "\"0.0.0.0:7802\"", "listen may not change"),
             ("\"/var/lib/tierce\"", "\"/srv\"", "data may not change"),
             ("profile", "cluster = {}\nprofile", "cluster may not change"),
@@ -180,6 +171,7 @@ mod tests {
             ("id = \"dummy\"", "id = \"d2\""),
             ("mode = \"auto\"", "mode = \"manual\""),
             ("zurich.example", "192.0.2.7"),
+            ("name = \"rome\"", "name = \"lyon\""),
         ] {
             assert!(
                 current.non_reloadable_changes(&unvalidated_config_with_edit(from, to)).is_empty(),

@@ -91,10 +91,7 @@ impl MemberSnapshot {
         let registry = member.registry();
         let holder = member.holder();
         let configuration = member.ledger().map(|l| l.configuration().0.clone());
-        let names = configuration.iter().flat_map(|c| c.members().map(|(_, m)| m.name.clone()));
-        let planned =
-            member.settings().founding_plan.iter().flat_map(|p| &p.members).map(|m| m.name.clone());
-        let peers = names.chain(planned).filter_map(|name| {
+        let peers = member.peer_names().cloned().filter_map(|name| {
             let hello = member.peer_hello(&name)?;
             let (store, digest, wall_ms) = (hello.store, hello.config_digest, hello.wall_ms);
             Some((

@@ -250,8 +250,6 @@ verbs! {
     NodesRemove = "nodes remove",
     NodesStandby = "nodes standby",
     PkiIssue = "pki issue",
-    SitesAdmit = "sites admit",
-    SitesRemove = "sites remove",
     TicketsGrant = "tickets grant",
     TicketsMove = "tickets move",
     TicketsReseed = "tickets reseed",

@@ -12,6 +12,7 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 use super::join::{JoiningMember, MembershipChange};
 use super::{Effect, Member};
 use crate::command::{Command, CommandOutcome, Refusal, RefusalCode};
+use crate::configuration::Role;
 use crate::entry::{Entry, Op};
 use crate::ids::{LogIndex, MemberName, RaftTerm, RequestId};
 use crate::limits;
@@ -361,9 +362,7 @@ impl Member {
         }
         match command {
             Command::Read => self.start_read(now, origin),
-            Command::Admit { ref name, .. } | Command::Remove { ref name }
-                if *name == self.settings.name =>
-            {
+            _ if self.needs_other_leader(&command) => {
                 self.transfer_leadership(now);
                 if let CommandOrigin::Local(request) = origin {
                     let (not_before, deadline) = (
@@ -379,7 +378,7 @@ impl Member {
                     };
                     return self.commands.awaiting_leader.push(waiting);
                 }
-                let reason = "the leader cannot remove or re-admit itself";
+                let reason = "another member must lead this change of the members";
                 self.finish_command(
                     origin,
                     CommandOutcome::Refused(build_refusal(
@@ -405,6 +404,22 @@ impl Member {
                 });
             }
             _ => self.validate_and_propose(now, origin, command),
+        }
+    }
+
+    /// A leader cannot remove or re-admit itself. An arbitrator dials nobody, so it has no
+    /// connection to another arbitrator that waits for its admission.
+    fn needs_other_leader(&self, command: &Command) -> bool {
+        match command {
+            Command::Admit { name, .. } | Command::Remove { name }
+                if *name == self.settings.name =>
+            {
+                true
+            }
+            Command::Admit { name, .. } => {
+                self.settings.role == Role::Arbitrator && self.peer_role_and_store(name).is_none()
+            }
+            _ => false,
         }
     }
 

@@ -429,6 +429,10 @@ impl Member {
     pub fn is_ready_leader(&self) -> bool {
         self.joined.as_ref().is_some_and(JoinedState::is_ready_leader)
     }
+    /// Includes peers that are not members, or no longer reachable.
+    pub fn peer_names(&self) -> impl Iterator<Item = &MemberName> {
+        self.peers.keys()
+    }
     /// Returns the peer's last hello, or `None` if the peer is not connected or has sent none yet.
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
         self.peers.get(name).filter(|p| p.is_reachable).and_then(|p| p.last_hello.as_ref())

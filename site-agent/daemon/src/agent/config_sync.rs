@@ -7,7 +7,7 @@
 //!
 //! The configured lease timing is written to the ledger once all sites have the same configuration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -166,6 +166,7 @@ impl Agent {
             self.renew_while(load_config(self.shared.config_path.clone(), site_file)).await?;
         let old = self.shared.config();
         let mut refused = old.non_reloadable_changes(&new);
+        refused.extend(find_unsafe_member_change(&self.shared, &old, &new).await?);
         // After an earlier reload, the old file no longer tells which socket is bound.
         if refused.is_empty()
             && let Some(socket) = self.shared.host.link().local_addr()
@@ -246,10 +247,13 @@ impl Agent {
             let sent = self.shared.member.set_peer_addresses(peer_addresses(&new));
             sent.map_err(|_| ReloadError::AddressesNotApplied)?;
             let next = remedy!(
-                "only if you cannot change the file of some site: {}",
+                "for a new member, or if you cannot change the file of some site: {}",
                 Tierce::SitesAdmit(&"NAME")
             );
-            messages.push(format!("this site uses the new addresses; {next}"));
+            let old_peers = peer_addresses(&old);
+            if peer_addresses(&new).iter().any(|peer| !old_peers.contains(peer)) {
+                messages.push(format!("this site uses the new addresses; {next}"));
+            }
         }
         self.shared.runner.preload_route_backends(route_backends);
         self.shared.runner.reconfigure(new.tickets.clone(), runner_timing(self.lease_timing, &new));
@@ -345,6 +349,33 @@ impl Agent {
             Err(_) => "the certificate is not reloaded yet: the disk is slow".to_owned(),
         }
     }
+}
+
+/// The file only says whom this site dials, and the ledger says who votes. So the file may gain a
+/// member at any time, but must not lose one that the ledger still has.
+async fn find_unsafe_member_change(
+    shared: &AgentContext,
+    old: &Config,
+    new: &Config,
+) -> Result<Option<String>, ReloadError> {
+    let names = |config: &Config| -> BTreeSet<MemberName> {
+        config.founding_plan().members.into_iter().map(|member| member.name).collect()
+    };
+    let (old, new) = (names(old), names(new));
+    if old == new {
+        return Ok(None);
+    }
+    let check = shared.member.inspect(move |member, _| {
+        let Some(ledger) = member.ledger() else {
+            return Some(
+                "this site has no cluster yet; restart the agent to change members".into(),
+            );
+        };
+        let is_member = |name: &&MemberName| ledger.configuration().0.member_id(name).is_some();
+        let name = old.difference(&new).find(is_member)?;
+        Some(format!("{name} is still a member; first: {}", Tierce::SitesRemove(name)))
+    });
+    check.await.ok_or(ReloadError::MemberBusy)
 }
 
 /// Ignores the conflicts that exist already, so that a reload can resolve them one by one.

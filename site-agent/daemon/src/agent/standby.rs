@@ -61,8 +61,8 @@ pub(super) async fn stand_by_until_activated(
     let (config, inspect) = (active_config.get(), Tierce::Nodes.to_string());
     let mut standby =
         StandbyServices::start(backend.clone(), active_config, inspect, path.to_owned()).await?;
-    let uplink =
-        UplinkMonitor::spawn(&config, socket).map_err(StartError::io("cannot start a thread"))?;
+    let uplink = UplinkMonitor::spawn(active_config, socket)
+        .map_err(StartError::io("cannot start a thread"))?;
     // This future survives a reload, so that an activation in flight is not lost.
     let mut pending_activation = std::pin::pin!(async {
         let activation = wait_for_activation(socket, uplink).await;

@@ -11,7 +11,6 @@ use tierce_cib::xml::Document;
 use tierce_cluster::control::{NODE_CALL_TIMEOUT, call_node_async};
 use tierce_cluster::request::{GetCib, GetState};
 use tierce_cluster::{NodeState, findings, interfaces};
-use tierce_config::Config;
 use tierce_link::resolver::Resolver;
 use tierce_member::MemberHandle;
 use tierce_ticket::entry::LossPolicy;
@@ -22,6 +21,7 @@ use crate::limits::{
     HOUSEKEEPING_INTERVAL, MIN_ACTIVE_TIME_BEFORE_YIELDING, UPLINK_FAILED_PROBE_THRESHOLD,
     UPLINK_PROBE_INTERVAL,
 };
+use crate::shared::SharedConfig;
 
 #[derive(Clone)]
 pub(super) struct UplinkMonitor {
@@ -30,14 +30,16 @@ pub(super) struct UplinkMonitor {
 }
 
 impl UplinkMonitor {
-    pub(super) fn spawn(config: &Config, socket: &Path) -> std::io::Result<Self> {
+    pub(super) fn spawn(active_config: &SharedConfig, socket: &Path) -> std::io::Result<Self> {
         let (cut_off_tx, is_cut_off) = watch::channel(false);
-        let others = config.members.iter().filter(|member| member.name != config.site);
-        let names: Vec<String> = others.flat_map(|member| member.addresses.clone()).collect();
+        let (config, active_config) = (active_config.get(), active_config.clone());
         let source = config.listen_address().ip();
         let known_targets = move || -> Option<Vec<_>> {
+            let config = active_config.get();
+            let others = config.members.iter().filter(|member| member.name != config.site);
+            let names = others.flat_map(|member| &member.addresses);
             let targets: Vec<_> =
-                names.iter().map(|name| Resolver::global().cached_targets(name)).collect();
+                names.map(|name| Resolver::global().cached_targets(name)).collect();
             (!targets.iter().any(Vec::is_empty)).then(|| targets.concat())
         };
         // A standby needs the addresses before it becomes active, even if it monitors nothing.

@@ -1,8 +1,10 @@
 //! Keeps an edit of `agent.toml` from stopping the services after a crash (decision 0082).
 //!
 //! A new address needs a claim in the ledger, which can be slow or fail. A reload waits for it
-//! while the service runs, but an adoption has only the rest of the old lease.
+//! while the service runs, but an adoption has only the rest of the old lease. A reload
+//! also keeps a removed resource running until its ticket stops, but a new agent would stop it.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use tierce_config::{Config, DiagnosticLevel, IN_USE_CONFIG_FILE_NAME, check_config};
@@ -29,25 +31,30 @@ impl CrashMarker {
 }
 
 /// Returns `file` with the tickets of a crashed agent, if its services may still run and `file`
-/// adds an address. Routes and resources may need that address, so their changes wait too.
+/// adds an address or removes a resource. Other changes may depend on that one, so they wait too.
 pub(super) fn restore_previous_tickets(file: &Config, runtime_dir: &Path) -> Option<Config> {
-    let owners = address_owners(&file.tickets);
-    if owners.is_empty() || !CrashMarker::new(runtime_dir).0.exists() {
+    if !CrashMarker::new(runtime_dir).0.exists() {
         return None;
     }
     let lease_end = LeaseDeadlineFile::open(runtime_dir).1?;
     let previous = Config::load(&runtime_dir.join(IN_USE_CONFIG_FILE_NAME)).ok()?;
     let may_run = now() < lease_end || !previous.tickets_with_freeze_policy().is_empty();
+    let owners = address_owners(&file.tickets);
     let claimed = address_owners(&previous.tickets);
     let adds_address = owners.iter().any(|(ip, name)| claimed.get(ip) != Some(name));
+    let removes_resource = !resource_ids(&previous).is_subset(&resource_ids(file));
     let is_same_site = previous.data == file.data && previous.site_kind() == file.site_kind();
-    if !may_run || !adds_address || !is_same_site {
+    if !may_run || !(adds_address || removes_resource) || !is_same_site {
         return None;
     }
     let mut restored = file.clone();
     restored.tickets = previous.tickets;
     let is_valid = check_config(&restored).iter().all(|d| d.level != DiagnosticLevel::Error);
     is_valid.then_some(restored)
+}
+
+fn resource_ids(config: &Config) -> BTreeSet<&str> {
+    config.tickets.iter().flat_map(|ticket| &ticket.resources).map(|r| r.id.as_str()).collect()
 }
 
 #[cfg(test)]

@@ -275,7 +275,7 @@ async fn run_in_role(
     if needs_reload {
         agent.shared.raise_alarm(format!(
             "the agent has crashed, and keeps the previous settings of its tickets because \
-             agent.toml adds an address; to apply the file: {}",
+             agent.toml adds an address or removes a resource; to apply the file: {}",
             Tierce::ConfigReload
         ));
     }

@@ -4,6 +4,8 @@
 //! site therefore publishes the tickets that it serves and the sites that it can fence. The status
 //! output and the checks before a move use these lists. A takeover does not.
 
+use std::collections::BTreeMap;
+
 use tierce_api::finding::Finding;
 use tierce_config::Config;
 use tierce_remedy::{Tierce, remedy};
@@ -12,16 +14,25 @@ use tierce_ticket::ids::MemberName;
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::SiteReport;
 
+use crate::runner::LocalTicketStatus;
+
 /// Builds this site's report. `unused` lists the tickets that no resource of its cluster needs, and
-/// `unmanaged` those whose resources the cluster would not stop.
+/// `unmanaged` those whose resources the cluster would not stop. An address, a route or a name is
+/// no resource: a site that has only those would attract the clients, and serve none.
 pub(crate) fn build_site_report(
     config: &Config,
     is_clustered: bool,
+    runs: &BTreeMap<String, LocalTicketStatus>,
     unused: &[String],
     unmanaged: &[String],
     findings: Vec<Finding>,
 ) -> SiteReport {
     let serves = config.tickets.iter().filter(|ticket| {
+        // A running ticket keeps its resources until its next start.
+        let run = runs.get(&ticket.name).filter(|run| run.is_active() && run.has_pending_settings);
+        if let Some(run) = run.filter(|_| !is_clustered) {
+            return !run.resources.is_empty();
+        }
         let in_cluster = is_clustered && !unused.contains(&ticket.name);
         let has_data = ticket.data.is_some() && !is_clustered;
         in_cluster
@@ -29,7 +40,6 @@ pub(crate) fn build_site_report(
             || ticket.lend.is_some()
             || ticket.is_root_fs_ticket()
             || !ticket.resources.is_empty()
-            || ticket.has_endpoint()
     });
     SiteReport {
         findings,
@@ -64,12 +74,18 @@ pub(crate) fn missing_resource_reason(
     ticket: &Ticket,
     site: &MemberName,
 ) -> Option<String> {
-    let serves =
-        |site: &MemberName| registry.site_report(site)?.served_tickets.contains(&ticket.name);
-    serves(site).filter(|serves| !serves)?;
-    let other =
-        registry.voting_site_names().into_iter().find(|other| serves(other) == Some(true))?;
+    has_resources(registry, ticket, site).filter(|has_resources| !has_resources)?;
+    let other = find_site_with_resources(registry, ticket)?;
     Some(format!("it has no resource for this ticket, although {other} has"))
+}
+
+fn has_resources(registry: &Registry, ticket: &Ticket, site: &MemberName) -> Option<bool> {
+    registry.site_report(site)?.served_tickets.contains(&ticket.name)
+}
+
+pub(crate) fn find_site_with_resources(registry: &Registry, ticket: &Ticket) -> Option<MemberName> {
+    let mut sites = registry.voting_site_names().into_iter();
+    sites.find(|site| has_resources(registry, ticket, site) == Some(true))
 }
 
 /// Returns the sites that must not get the ticket by a handover, because they lack its resources.

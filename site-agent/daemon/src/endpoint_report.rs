@@ -310,6 +310,21 @@ pub(crate) fn may_change_names(ticket: &Ticket, sites: [&MemberName; 2]) -> bool
     from.is_none() || from != to
 }
 
+/// Returns the tickets whose names get other addresses at another site than at `site`.
+pub(crate) fn find_site_specific_names(registry: &Registry, site: &MemberName) -> BTreeSet<String> {
+    let sites = registry.voting_site_names();
+    let targets = |ticket: &Ticket, site: &MemberName| {
+        let targets = EndpointsByKind::new(ticket.endpoint_report(site)?).name_targets;
+        (!targets.is_empty()).then(|| BTreeSet::from_iter(targets))
+    };
+    let differs = |ticket: &&Ticket| {
+        targets(ticket, site).is_some_and(|own| {
+            sites.iter().filter_map(|other| targets(ticket, other)).any(|other| other != own)
+        })
+    };
+    registry.tickets().filter(differs).map(|ticket| ticket.name.to_string()).collect()
+}
+
 /// Returns the routes that `site` is set to announce without the ticket.
 fn standby_prefixes(ticket: &Ticket, site: &MemberName) -> impl Iterator<Item = IpNet> {
     let endpoints = ticket.endpoint_report(site).into_iter().flat_map(|report| &report.endpoints);

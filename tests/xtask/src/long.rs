@@ -114,6 +114,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "duplicate-address",
                     "loopback-address",
                     "partial-endpoints",
+                    "operator-mistakes",
                 ],
             )
         },

@@ -23,7 +23,7 @@ use super::outages::{OutageMonitor, OutageReports};
 use crate::address_claims::{address_owners, find_rival_claims};
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
-use crate::endpoint_report::{EndpointReports, find_missing_endpoints};
+use crate::endpoint_report::{EndpointReports, find_missing_endpoints, find_site_specific_names};
 use crate::health::{self};
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
@@ -168,6 +168,7 @@ fn build_health_reports(
     let site = capabilities::build_site_report(
         &context.config,
         is_clustered,
+        &runner.tickets,
         &runner.tickets_without_dependents,
         &runner.tickets_with_unmanaged_resources,
         findings,
@@ -273,10 +274,12 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
         let search = shared.member.inspect(move |member, _| {
             let registry = member.registry().filter(|r| Some(r.last_applied()) != gaps_read_at)?;
             let gaps = find_missing_endpoints(registry, &member.settings().name);
-            Some((Some(registry.last_applied()), gaps))
+            let site_specific = find_site_specific_names(registry, &member.settings().name);
+            Some((registry.last_applied(), gaps, site_specific))
         });
-        if let Some(Some(result)) = search.await {
-            (gaps_read_at, gaps) = result;
+        if let Some(Some((applied, found_gaps, site_specific))) = search.await {
+            (gaps_read_at, gaps) = (Some(applied), found_gaps);
+            shared.runner.set_tickets_with_site_specific_names(site_specific);
         }
         let (agent, gaps) = (shared.clone(), gaps.clone());
         let check = spawn_blocking(move || {

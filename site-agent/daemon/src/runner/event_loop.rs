@@ -402,6 +402,9 @@ impl RunnerTask {
                     self.endpoints.route_announcers.preloaded_backends = backends;
                 }
                 RunnerRequest::SetRemotePrefixes(remote) => self.apply_remote_prefixes(remote),
+                RunnerRequest::SetTicketsWithSiteSpecificNames(tickets) => {
+                    self.dns_names.set_tickets_with_site_specific_names(tickets);
+                }
                 RunnerRequest::Shutdown(reply) => shutdown_reply = Some(reply),
             }
         }

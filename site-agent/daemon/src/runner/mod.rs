@@ -63,7 +63,7 @@ mod stop_ticket;
 pub mod trial;
 
 pub(crate) use self::endpoints::remove_stale_gates;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -386,6 +386,7 @@ pub(crate) enum RunnerRequest {
     Reconfigure(Vec<TicketConfig>, Timing),
     PreloadRouteBackends(PreloadedBackends),
     SetRemotePrefixes(Option<BTreeMap<String, RemotePrefixes>>),
+    SetTicketsWithSiteSpecificNames(BTreeSet<String>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -482,6 +483,11 @@ impl RunnerHandle {
     /// The runner announces no standby route before the first call, or after one with `None`.
     pub fn set_remote_prefixes(&self, by_ticket: Option<BTreeMap<String, RemotePrefixes>>) {
         self.send_request(RunnerRequest::SetRemotePrefixes(by_ticket));
+    }
+
+    /// A site that cannot read its names learns from this whether clients would need its update.
+    pub(crate) fn set_tickets_with_site_specific_names(&self, tickets: BTreeSet<String>) {
+        self.send_request(RunnerRequest::SetTicketsWithSiteSpecificNames(tickets));
     }
 
     /// Stops the runner. Running resources are left to the guard, which stops them when the lease

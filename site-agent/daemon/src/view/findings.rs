@@ -334,7 +334,12 @@ impl AgentSnapshot {
         };
         let empty = || {
             let description = self.no_resources_reason(ticket, site)?;
-            let remedy = remedy!("add them to agent.toml, then: {}", Tierce::ConfigReload);
+            let registry = self.member_state.registry.as_ref()?;
+            let other = capabilities::find_site_with_resources(registry, ticket)?;
+            let remedy = remedy!(
+                "{}; then add the resources at {site}",
+                Tierce::TicketsMove(&ticket.name, &other)
+            );
             Some(Fault::not_running(term, Finding::not_running(description, remedy)))
         };
         Some(self.fault_finding(ticket, site, &fault.or_else(empty)?))

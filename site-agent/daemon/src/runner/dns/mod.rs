@@ -10,7 +10,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tierce_api::finding::Finding;
@@ -44,6 +44,7 @@ struct NameTable {
     /// Keyed by the runner's ticket index. A ticket without names has no entry.
     tickets: BTreeMap<usize, TicketNames>,
     late_updates: Vec<LateUpdate>,
+    tickets_with_site_specific_names: BTreeSet<String>,
 }
 
 /// A name's first write under a term, done by the reconciler after a failure or a reload.
@@ -57,6 +58,14 @@ struct LateUpdate {
 impl DnsNames {
     fn lock(&self) -> MutexGuard<'_, NameTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_tickets_with_site_specific_names(&self, tickets: BTreeSet<String>) {
+        let mut table = self.lock();
+        for names in table.tickets.values_mut() {
+            names.has_site_specific_addresses = tickets.contains(&names.ticket);
+        }
+        table.tickets_with_site_specific_names = tickets;
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
@@ -101,8 +110,11 @@ impl RunnerTask {
             table.tickets.remove(&index);
             return;
         }
+        let is_site_specific =
+            table.tickets_with_site_specific_names.contains(&entry.settings.name);
         let (names, machine) = (table.tickets.entry(index).or_default(), &entry.state_machine);
         names.ticket.clone_from(&entry.settings.name);
+        names.has_site_specific_addresses = is_site_specific;
         names.set_specs(specs);
         let role = if machine.should_run() { Role::Holder(machine.term()) } else { Role::Standby };
         names.set_role(role);

@@ -299,6 +299,8 @@ pub(super) struct TicketNames {
     pub(super) is_paused: bool,
     /// The end of the lease, from which nothing may be written.
     pub(super) write_deadline: HolderTime,
+    /// The ledger shows that another site gives the names other addresses.
+    pub(super) has_site_specific_addresses: bool,
     pub(super) names: Vec<NameState>,
 }
 
@@ -360,6 +362,12 @@ impl TicketNames {
         })
     }
 
+    /// A service address is taken to be the same at all sites, unless the ledger shows otherwise.
+    fn needs_update_after_move(&self, state: &NameState) -> bool {
+        matches!(state.spec.writer, NameWriter::Agent { has_only_service_addresses }
+            if !has_only_service_addresses || self.has_site_specific_addresses)
+    }
+
     fn impact(&self, state: &NameState, error: &DnsError) -> Impact {
         // Resolvers skip a silent server, so one working primary is enough.
         let is_working_twin =
@@ -378,13 +386,12 @@ impl TicketNames {
                 Impact::RedundancyLost
             }
             // The resource's start fails without the update, wherever the name points.
-            (NameWriter::Resource { .. }, _)
-            | (_, Destination::Elsewhere)
-            | (NameWriter::Agent { has_only_service_addresses: false }, Destination::Unknown) => {
+            (NameWriter::Resource { .. }, _) | (_, Destination::Elsewhere) => Impact::ClientsMisled,
+            (_, Destination::Unknown) if self.needs_update_after_move(state) => {
                 Impact::ClientsMisled
             }
-            (NameWriter::Agent { has_only_service_addresses: false }, Destination::Here)
-                if self.role == Role::Standby =>
+            (_, Destination::Here)
+                if self.role == Role::Standby && self.needs_update_after_move(state) =>
             {
                 Impact::MoveUncertain
             }
@@ -421,12 +428,8 @@ impl TicketNames {
         self.names.iter().find_map(|state| {
             let error = state.reported_error()?;
             let server = error.failing_server()?;
-            let has_site_addresses = matches!(
-                state.spec.writer,
-                NameWriter::Agent { has_only_service_addresses: false }
-            );
             // If the name points elsewhere, a move can bring the service back to its clients.
-            let may_point_only_here = has_site_addresses
+            let may_point_only_here = self.needs_update_after_move(state)
                 && matches!(state.destination, Destination::Here | Destination::Unknown)
                 && !self.is_independent_of_site(state);
             if !may_point_only_here {

@@ -96,6 +96,19 @@ fn standby_is_unfit_only_if_clients_need_its_update() {
 }
 
 #[test]
+fn standby_that_has_never_read_the_name_follows_the_ledger() {
+    for (is_site_specific, expected) in
+        [(true, (Some(Cause::StandbyUnfit), None)), (false, (None, Some(Cause::PathLost)))]
+    {
+        let mut fixture = Fixture::with_one_primary(Role::Standby);
+        fixture.names.names[0].spec.writer = NameWriter::Agent { has_only_service_addresses: true };
+        fixture.names.has_site_specific_addresses = is_site_specific;
+        fixture.run(10, |_| silent());
+        assert_eq!(fixture.causes(), expected);
+    }
+}
+
+#[test]
 fn second_name_blocks_no_move_that_makes_no_difference_to_it() {
     for (role, main_address, target, expected) in [
         (Role::Standby, OTHER_ADDRESS, "w.t.", (None, Some(Cause::PathLost))),

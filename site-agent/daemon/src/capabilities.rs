@@ -2,12 +2,13 @@
 //!
 //! Resources and fence devices are configured per site, so no site knows those of the others. Each
 //! site therefore publishes the tickets that it serves and the sites that it can fence. The status
-//! output and the checks before a move use these lists. A takeover does not.
+//! output and the checks before a move or a start use these lists. The choice of a takeover's site
+//! does not.
 
 use std::collections::BTreeMap;
 
 use tierce_api::finding::Finding;
-use tierce_config::Config;
+use tierce_config::{Config, TicketConfig};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::{FailoverMode, RegrantCondition};
 use tierce_ticket::ids::MemberName;
@@ -34,12 +35,7 @@ pub(crate) fn build_site_report(
             return !run.resources.is_empty();
         }
         let in_cluster = is_clustered && !unused.contains(&ticket.name);
-        let has_data = ticket.data.is_some() && !is_clustered;
-        in_cluster
-            || has_data
-            || ticket.lend.is_some()
-            || ticket.is_root_fs_ticket()
-            || !ticket.resources.is_empty()
+        in_cluster || ticket.data.is_some() && !is_clustered || has_own_resources(ticket)
     });
     SiteReport {
         findings,
@@ -47,6 +43,15 @@ pub(crate) fn build_site_report(
         fenceable_sites: config.fences.iter().filter_map(|fence| fence.site.parse().ok()).collect(),
         unmanaged_tickets: unmanaged.iter().filter_map(|name| name.parse().ok()).collect(),
     }
+}
+
+fn has_own_resources(ticket: &TicketConfig) -> bool {
+    ticket.lend.is_some() || ticket.is_root_fs_ticket() || !ticket.resources.is_empty()
+}
+
+/// True if a single machine would attract the ticket's clients, and run nothing for them.
+pub(crate) fn has_only_endpoints(ticket: &TicketConfig) -> bool {
+    ticket.has_endpoint() && ticket.data.is_none() && !has_own_resources(ticket)
 }
 
 /// Returns true if `site` would leave a resource of the ticket running. Also returns true if that
@@ -75,7 +80,16 @@ pub(crate) fn missing_resource_reason(
     site: &MemberName,
 ) -> Option<String> {
     has_resources(registry, ticket, site).filter(|has_resources| !has_resources)?;
-    let other = find_site_with_resources(registry, ticket)?;
+    lack_of_resources_reason(registry, ticket, site)
+}
+
+/// Like [`missing_resource_reason`], for a caller that knows that `site` has no resource.
+pub(crate) fn lack_of_resources_reason(
+    registry: &Registry,
+    ticket: &Ticket,
+    site: &MemberName,
+) -> Option<String> {
+    let other = find_other_site_with_resources(registry, ticket, site)?;
     Some(format!("it has no resource for this ticket, although {other} has"))
 }
 
@@ -83,9 +97,13 @@ fn has_resources(registry: &Registry, ticket: &Ticket, site: &MemberName) -> Opt
     registry.site_report(site)?.served_tickets.contains(&ticket.name)
 }
 
-pub(crate) fn find_site_with_resources(registry: &Registry, ticket: &Ticket) -> Option<MemberName> {
-    let mut sites = registry.voting_site_names().into_iter();
-    sites.find(|site| has_resources(registry, ticket, site) == Some(true))
+pub(crate) fn find_other_site_with_resources(
+    registry: &Registry,
+    ticket: &Ticket,
+    site: &MemberName,
+) -> Option<MemberName> {
+    let mut others = registry.voting_site_names().into_iter().filter(|other| other != site);
+    others.find(|other| has_resources(registry, ticket, other) == Some(true))
 }
 
 /// Returns the sites that must not get the ticket by a handover, because they lack its resources.

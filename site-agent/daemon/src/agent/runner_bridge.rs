@@ -11,8 +11,9 @@ use tierce_ticket::report::StartReport;
 use tierce_ticket::time::HolderTime;
 
 use super::{Agent, copies, freeze};
+use crate::capabilities::{has_only_endpoints, lack_of_resources_reason};
 use crate::limits::TICKET_CHANGE_BATCH_DELAY;
-use crate::runner::{RunnerCommand, RunnerEvent, TakeoverPolicy, now};
+use crate::runner::{LocalTicketStatus, RunnerCommand, RunnerEvent, TakeoverPolicy, now};
 use crate::shared::{PendingReachability, TicketFailure, collect_ticket_names};
 use tierce_handover::HandoverCause;
 
@@ -33,9 +34,7 @@ impl Agent {
             HolderCommand::Run { ticket, term } => {
                 self.clear_stale_failure(ticket, term);
                 let name = self.resolve_ticket_name(ticket).await;
-                if self.freeze_policy_tickets.contains(&name)
-                    && let Some(reason) = freeze::loss_policy_conflict(&self.shared, &name).await
-                {
+                if let Some(reason) = self.find_settings_conflict(&name, term).await {
                     self.refused_starts.insert(ticket, term);
                     return self.handle_start_failure(ticket, term, &reason);
                 }
@@ -89,6 +88,32 @@ impl Agent {
             }
         };
         self.shared.runner.send_command(command);
+    }
+
+    /// Returns the reason if the ledger shows that this site's settings must not start the ticket.
+    /// A failed start hands the ticket on, and is repeated after a reload.
+    async fn find_settings_conflict(&self, name: &str, term: Term) -> Option<String> {
+        if self.freeze_policy_tickets.contains(name)
+            && let Some(reason) = freeze::loss_policy_conflict(&self.shared, name).await
+        {
+            return Some(reason);
+        }
+        // Another site may have gained its resources since this one has started the ticket.
+        let is_started = |run: LocalTicketStatus| run.is_active();
+        if term.index() <= self.startup_log_index
+            || self.shared.runner.backend().is_clustered()
+            || !self.shared.config().ticket(name).is_some_and(has_only_endpoints)
+            || self.shared.runner.ticket_status(name).await.is_some_and(is_started)
+        {
+            return None;
+        }
+        let name = name.parse().ok()?;
+        let read = self.shared.member.inspect(move |member, _| {
+            let (registry, site) = (member.registry()?, &member.settings().name);
+            lack_of_resources_reason(registry, registry.ticket_by_name(&name)?, site)
+        });
+        let reason = read.await??;
+        Some(format!("{reason}; add them to agent.toml, then: {}", Tierce::ConfigReload))
     }
 
     /// Returns a lease deadline that does not depend on the voters, at a multi-node site where all

@@ -335,7 +335,7 @@ impl AgentSnapshot {
         let empty = || {
             let description = self.no_resources_reason(ticket, site)?;
             let registry = self.member_state.registry.as_ref()?;
-            let other = capabilities::find_site_with_resources(registry, ticket)?;
+            let other = capabilities::find_other_site_with_resources(registry, ticket, site)?;
             let remedy = remedy!(
                 "{}; then add the resources at {site}",
                 Tierce::TicketsMove(&ticket.name, &other)

@@ -469,9 +469,11 @@ impl FrrClient {
             vec![assess_version(&self.run_command("show version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
         assessments.extend(PreflightAssessment::from_peer_states(&report));
-        // A route that the neighbours have already outlasts zebra.
+        // An announced route outlasts zebra. A standby may export the holder's route, which ends.
         let is_exported = report.peers.iter().any(|peer| peer.advertised_metric.is_some());
-        if !is_exported && self.lacks_zebra(deadline).await? {
+        if self.lacks_zebra(deadline).await?
+            && !(is_exported && self.originates(prefix, deadline).await?)
+        {
             assessments.push(PreflightAssessment::bad(
                 PreflightCheck::Version,
                 format!("zebra is down, so FRR would not send {prefix}"),

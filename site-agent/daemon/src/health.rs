@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use nix::sys::statvfs::statvfs;
 use tierce_api::check::Check;
 use tierce_api::control::{ResourceState, RouteView};
-use tierce_api::finding::{Cause, Finding};
+use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::{Config, TicketConfig};
 use tierce_executor::AgentName;
 use tierce_gate::Gate;
@@ -104,6 +104,22 @@ pub(crate) fn local_ticket_fault(
         RunPhase::Probing => return None,
     };
     Some(Fault::new(term, cause, reason))
+}
+
+/// Returns a finding for a standby whose routes or names have yet to prove that they work. It makes
+/// a planned move wait, because a new agent withdraws the faults that its predecessor has reported.
+pub(crate) fn unchecked_endpoints_finding(
+    name: &str,
+    status: &LocalTicketStatus,
+) -> Option<Finding> {
+    let lacks_session = |route: &RouteView| !route.peers.iter().any(|peer| peer.up);
+    let is_unchecked = status.dns.is_unchecked || status.routes.iter().any(lacks_session);
+    (is_unchecked && !status.is_active()).then(|| {
+        let text = "its agent has just started, and has yet to check the routes and names";
+        let next = remedy!("wait: {}", Tierce::StatusWatch);
+        let finding = Finding::new(Severity::Unknown, Cause::Starting, text, next);
+        Finding { ticket: Some(name.to_owned()), ..finding }
+    })
 }
 
 /// Returns true if the site that reports `fault` has no grant, and has not yet confirmed that the

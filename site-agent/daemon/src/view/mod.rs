@@ -29,7 +29,8 @@ use tierce_ticket::headroom::HeadroomReport;
 use tierce_ticket::ids::{MemberName, TicketId};
 use tierce_ticket::report::Fault;
 
-use crate::limits::ASSUMED_FSYNC_LATENCY;
+use crate::health::unchecked_endpoints_finding;
+use crate::limits::{ASSUMED_FSYNC_LATENCY, FIRST_ENDPOINT_CHECK_TIMEOUT};
 use crate::runner::RunnerView;
 use crate::shared::{AgentContext, ProbeKey, ProbeStatus, StartStopStats};
 use crate::snapshot::{EligibilityScope, MemberSnapshot};
@@ -142,6 +143,12 @@ impl AgentSnapshot {
         let state = shared.state();
         let services = state.shared_services.as_deref().unwrap_or_default();
         runner.findings.extend(services.iter().map(crate::shared_services::SharedService::finding));
+        if shared.active_since.elapsed() < FIRST_ENDPOINT_CHECK_TIMEOUT {
+            let runs = runner.tickets.iter();
+            runner
+                .findings
+                .extend(runs.filter_map(|(name, run)| unchecked_endpoints_finding(name, run)));
+        }
         // Without a majority, this member's ledger may lag behind the holder's fence record.
         let applied_index = member_state.is_quorate().then_some(member_state.applied_index);
         let faults = runner.tickets.iter().filter_map(|(name, status)| {

@@ -286,9 +286,11 @@ impl AgentSnapshot {
             .current_fault(ticket, to)
             .filter(|f| f.term().is_none() && f.cause != Cause::Starting)
             .map(|f| f.reason);
-        let unfit_nodes = self.reported_site_finding(ticket, to, Cause::StandbyUnfit);
-        let (reason, remedy) = match (fault, unfit_nodes) {
-            (None, Some(nodes)) => (nodes.text.clone(), remedy!("at {to}: {}", nodes.remedy)),
+        let reported = [Cause::StandbyUnfit, Cause::Starting]
+            .into_iter()
+            .find_map(|cause| self.reported_site_finding(ticket, to, cause));
+        let (reason, remedy) = match (fault, reported) {
+            (None, Some(found)) => (found.text.clone(), remedy!("at {to}: {}", found.remedy)),
             (fault, _) => {
                 let Some(reason) = fault.or_else(|| self.no_resources_reason(ticket, to)) else {
                     return self.disabled_resource_blocker(ticket, to);

@@ -268,6 +268,8 @@ pub struct DnsStatus {
     pub fault: Option<Fault>,
     /// A problem that may block a planned move, but never a takeover.
     pub finding: Option<Finding>,
+    /// A move would need an update, and no check has succeeded or become a reported error yet.
+    pub is_unchecked: bool,
     /// At a standby, the highest term among the fence records, with the name of its record.
     pub newest_fence: Option<(DnsTerm, String)>,
     /// The names that `ocf:tierce:dns` resources write, each with all of its primaries.
@@ -444,7 +446,12 @@ impl TicketNames {
     }
 
     pub(super) fn status(&self) -> DnsStatus {
-        let mut status = DnsStatus::default();
+        let is_unchecked = self.names.iter().any(|state| {
+            !state.has_succeeded
+                && state.reported_error().is_none()
+                && self.needs_update_after_move(state)
+        });
+        let mut status = DnsStatus { is_unchecked, ..DnsStatus::default() };
         match (self.role, self.worst_problem()) {
             (_, None) => {}
             (Role::Holder(term), Some((impact, text, remedy))) => {

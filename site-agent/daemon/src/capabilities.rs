@@ -80,11 +80,11 @@ pub(crate) fn missing_resource_reason(
     site: &MemberName,
 ) -> Option<String> {
     has_resources(registry, ticket, site).filter(|has_resources| !has_resources)?;
-    lack_of_resources_reason(registry, ticket, site)
+    describe_resources_elsewhere(registry, ticket, site)
 }
 
 /// Like [`missing_resource_reason`], for a caller that knows that `site` has no resource.
-pub(crate) fn lack_of_resources_reason(
+pub(crate) fn describe_resources_elsewhere(
     registry: &Registry,
     ticket: &Ticket,
     site: &MemberName,

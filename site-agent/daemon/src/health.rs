@@ -106,19 +106,19 @@ pub(crate) fn local_ticket_fault(
     Some(Fault::new(term, cause, reason))
 }
 
-/// Returns a finding for a standby whose routes or names have yet to prove that they work. It makes
-/// a planned move wait, because a new agent withdraws the faults that its predecessor has reported.
-pub(crate) fn unchecked_endpoints_finding(
-    name: &str,
-    status: &LocalTicketStatus,
+/// Returns a finding if a standby's routes or names have yet to prove that they work. It makes a
+/// planned move wait, because a new agent withdraws the faults that its predecessor has reported.
+pub(crate) fn unchecked_endpoints_finding<'a>(
+    mut runs: impl Iterator<Item = &'a LocalTicketStatus>,
 ) -> Option<Finding> {
     let lacks_session = |route: &RouteView| !route.peers.iter().any(|peer| peer.up);
-    let is_unchecked = status.dns.is_unchecked || status.routes.iter().any(lacks_session);
-    (is_unchecked && !status.is_active()).then(|| {
-        let text = "its agent has just started, and has yet to check the routes and names";
+    let is_unchecked = runs.any(|run| {
+        !run.is_active() && (run.dns.is_unchecked || run.routes.iter().any(lacks_session))
+    });
+    is_unchecked.then(|| {
+        let text = "its agent has just started, and has yet to check its routes and names";
         let next = remedy!("wait: {}", Tierce::StatusWatch);
-        let finding = Finding::new(Severity::Unknown, Cause::Starting, text, next);
-        Finding { ticket: Some(name.to_owned()), ..finding }
+        Finding::new(Severity::Unknown, Cause::Starting, text, next)
     })
 }
 

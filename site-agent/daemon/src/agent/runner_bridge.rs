@@ -11,7 +11,7 @@ use tierce_ticket::report::StartReport;
 use tierce_ticket::time::HolderTime;
 
 use super::{Agent, copies, freeze};
-use crate::capabilities::{has_only_endpoints, lack_of_resources_reason};
+use crate::capabilities::{describe_resources_elsewhere, has_only_endpoints};
 use crate::limits::TICKET_CHANGE_BATCH_DELAY;
 use crate::runner::{LocalTicketStatus, RunnerCommand, RunnerEvent, TakeoverPolicy, now};
 use crate::shared::{PendingReachability, TicketFailure, collect_ticket_names};
@@ -100,17 +100,22 @@ impl Agent {
         }
         // Another site may have gained its resources since this one has started the ticket.
         let is_started = |run: LocalTicketStatus| run.is_active();
-        if term.index() <= self.startup_log_index
-            || self.shared.runner.backend().is_clustered()
+        if self.shared.runner.backend().is_clustered()
             || !self.shared.config().ticket(name).is_some_and(has_only_endpoints)
             || self.shared.runner.ticket_status(name).await.is_some_and(is_started)
         {
             return None;
         }
-        let name = name.parse().ok()?;
+        let (name, is_inherited) = (name.parse().ok()?, term.index() <= self.startup_log_index);
         let read = self.shared.member.inspect(move |member, _| {
             let (registry, site) = (member.registry()?, &member.settings().name);
-            lack_of_resources_reason(registry, registry.ticket_by_name(&name)?, site)
+            let ticket = registry.ticket_by_name(&name)?;
+            let has_failed =
+                ticket.start_report(site).is_some_and(|r| r.term == term && r.result.is_err());
+            if is_inherited && !has_failed {
+                return None;
+            }
+            describe_resources_elsewhere(registry, ticket, site)
         });
         let reason = read.await??;
         Some(format!("{reason}; add them to agent.toml, then: {}", Tierce::ConfigReload))

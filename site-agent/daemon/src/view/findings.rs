@@ -101,10 +101,10 @@ impl AgentSnapshot {
         // This precedes the finding that the authority's site is lost, because it has a way out.
         let overdue = self.overdue_renewal_finding().filter(|_| self.member_state.is_quorate());
         findings.splice(..0, overdue);
-        // Each site lists its worst fault first, and a stable sort keeps that order.
         // A site that has just started is no fault. Its finding only delays a move.
         let site_findings = self.all_site_findings().into_iter();
         findings.extend(site_findings.filter(|finding| finding.cause != Cause::Starting));
+        // Each site lists its worst fault first, and a stable sort keeps that order.
         findings.sort_by_key(|finding| (finding.severity, finding.cause));
         findings
     }

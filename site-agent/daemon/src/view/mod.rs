@@ -144,10 +144,7 @@ impl AgentSnapshot {
         let services = state.shared_services.as_deref().unwrap_or_default();
         runner.findings.extend(services.iter().map(crate::shared_services::SharedService::finding));
         if shared.active_since.elapsed() < FIRST_ENDPOINT_CHECK_TIMEOUT {
-            let runs = runner.tickets.iter();
-            runner
-                .findings
-                .extend(runs.filter_map(|(name, run)| unchecked_endpoints_finding(name, run)));
+            runner.findings.splice(..0, unchecked_endpoints_finding(runner.tickets.values()));
         }
         // Without a majority, this member's ledger may lag behind the holder's fence record.
         let applied_index = member_state.is_quorate().then_some(member_state.applied_index);

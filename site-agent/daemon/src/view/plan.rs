@@ -213,19 +213,28 @@ impl AgentSnapshot {
     }
 
     /// Ignores the findings of a site without a session, because they are stale.
+    /// True while the new agent of `site` has yet to check its routes and names.
+    pub(crate) fn is_checking_endpoints(&self, site: &MemberName) -> bool {
+        let findings = self.site_findings(site).unwrap_or_default();
+        findings.iter().any(|finding| finding.cause == Cause::Starting)
+    }
+
+    fn site_findings(&self, site: &MemberName) -> Option<&[Finding]> {
+        if *site == self.member_state.local_name {
+            Some(&self.local.runner.findings)
+        } else {
+            self.member_state.live_site_findings.get(site).map(Vec::as_slice)
+        }
+    }
+
     fn reported_site_finding(
         &self,
         ticket: &Ticket,
         site: &MemberName,
         cause: Cause,
     ) -> Option<&Finding> {
-        let local = &self.local.runner.findings;
-        let findings = if *site == self.member_state.local_name {
-            local
-        } else {
-            self.member_state.live_site_findings.get(site)?
-        };
-        let mut matching = findings.iter().filter(|finding| finding.cause == cause);
+        let mut matching =
+            self.site_findings(site)?.iter().filter(|finding| finding.cause == cause);
         matching.find(|finding| finding.ticket.as_deref() == Some(ticket.name.as_str()))
     }
 
@@ -286,11 +295,9 @@ impl AgentSnapshot {
             .current_fault(ticket, to)
             .filter(|f| f.term().is_none() && f.cause != Cause::Starting)
             .map(|f| f.reason);
-        let reported = [Cause::StandbyUnfit, Cause::Starting]
-            .into_iter()
-            .find_map(|cause| self.reported_site_finding(ticket, to, cause));
-        let (reason, remedy) = match (fault, reported) {
-            (None, Some(found)) => (found.text.clone(), remedy!("at {to}: {}", found.remedy)),
+        let unfit_nodes = self.reported_site_finding(ticket, to, Cause::StandbyUnfit);
+        let (reason, remedy) = match (fault, unfit_nodes) {
+            (None, Some(nodes)) => (nodes.text.clone(), remedy!("at {to}: {}", nodes.remedy)),
             (fault, _) => {
                 let Some(reason) = fault.or_else(|| self.no_resources_reason(ticket, to)) else {
                     return self.disabled_resource_blocker(ticket, to);

@@ -15,7 +15,10 @@ use crate::capabilities;
 use crate::control::response::{self, RequestError, error_view, exit_code, inspect_hint};
 use crate::control::wait::CommandGoal;
 use crate::format::saturating_millis;
-use crate::limits::{FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL};
+use crate::limits::{
+    FAULT_WITHDRAWAL_TIMEOUT, FIRST_ENDPOINT_CHECK_TIMEOUT, HOUSEKEEPING_INTERVAL,
+    MIN_HEALTH_PUBLISH_INTERVAL,
+};
 use crate::snapshot::EligibilityScope;
 
 /// A holder that is giving the ticket up would release it after the command had succeeded.
@@ -135,7 +138,20 @@ impl RequestContext<'_> {
                 obstacle = Some(capabilities::unmanaged_resource_finding(&self.shared.member_name));
             }
             let Some(reason) = obstacle else {
-                return Ok(());
+                // The target ends this state by itself, with a fault or without one.
+                let Some(to) = to.filter(|to| {
+                    ticket.and_then(Ticket::holder).is_some_and(|grant| grant.site != *to)
+                        && state.is_checking_endpoints(to)
+                        && self.started_at.elapsed() < FIRST_ENDPOINT_CHECK_TIMEOUT
+                }) else {
+                    return Ok(());
+                };
+                if !std::mem::replace(&mut announced, true) {
+                    let text = format!("waiting until {to} has checked its routes and names");
+                    let _ = self.progress.send(Reply::Progress { text }).await;
+                }
+                tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
+                continue;
             };
             if self.started_at.elapsed() >= timeout {
                 let next = match to {

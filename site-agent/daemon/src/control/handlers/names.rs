@@ -29,9 +29,9 @@ enum StorageVerdict {
         has_secondaries: bool,
     },
     ServerFailure(DnsError),
-    /// The cause may be this site's key or the zone's policy, so only the target's check can tell.
+    /// The server may refuse all sites or just this one, so only the target's check can tell.
     Rejected,
-    /// The cause may be this site's link or key file, which says nothing about the target's update.
+    /// The cause may be this site's link or key, which says nothing about the target's update.
     Unknown,
 }
 
@@ -43,7 +43,7 @@ async fn test_primary(dns: DnsConfig, site: String, deadline: Instant) -> Storag
             has_secondaries: may_have_secondaries(&settings, deadline).await,
         },
         Err(error) if error.failing_server().is_some() => StorageVerdict::ServerFailure(error),
-        Err(error) if !error.is_unanswered() => StorageVerdict::Rejected,
+        Err(DnsError::Refused { .. } | DnsError::NotPermitted { .. }) => StorageVerdict::Rejected,
         Ok(StorageTestOutcome::NoFence) | Err(_) => StorageVerdict::Unknown,
     }
 }

@@ -447,9 +447,11 @@ impl TicketNames {
 
     pub(super) fn status(&self) -> DnsStatus {
         let is_unchecked = self.names.iter().any(|state| {
-            !state.has_succeeded
-                && state.reported_error().is_none()
-                && self.needs_update_after_move(state)
+            let mut primaries =
+                self.names.iter().filter(|s| s.spec.dns.is_same_name(&state.spec.dns));
+            let is_needed = matches!(state.spec.writer, NameWriter::Resource { .. })
+                || self.needs_update_after_move(state);
+            is_needed && state.reported_error().is_none() && !primaries.any(|s| s.has_succeeded)
         });
         let mut status = DnsStatus { is_unchecked, ..DnsStatus::default() };
         match (self.role, self.worst_problem()) {

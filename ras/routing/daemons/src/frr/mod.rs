@@ -580,7 +580,7 @@ fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
         return PreflightAssessment::bad(
             PreflightCheck::ExportPolicy,
             format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
-            "add the lines that `tierce route setup` prints",
+            "add the required lines (see docs/how-to/switchover.md)",
         );
     }
     let message =
@@ -599,7 +599,7 @@ fn assess_redistribution(
         None => PreflightAssessment::bad(
             PreflightCheck::Configuration,
             format!("ospfd redistributes no connected routes by route map {map}"),
-            "add the lines that `tierce route setup` prints",
+            "add the required lines (see docs/how-to/switchover.md)",
         ),
     }
 }

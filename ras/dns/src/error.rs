@@ -100,6 +100,10 @@ pub enum DnsError {
         /// The MNAME of the zone's SOA record.
         primary: String,
     },
+    /// The server's updates do not find the fence record that its queries return.
+    StaleSecondary {
+        server: SocketAddr,
+    },
     /// The name server serves the zone, and its policy refuses this writer or this name.
     NotPermitted {
         server: SocketAddr,
@@ -279,6 +283,11 @@ impl Diagnose for DnsError {
                 "use that server, or, where {server} is the primary and hidden, allow this \
                      site's key to write there"
             )),
+            Self::StaleSecondary { server } => Diagnosis::new(format!(
+                "{server} serves an outdated zone, like a secondary that forwards updates"
+            ))
+            .with_effect("nothing was written")
+            .with_remedy(remedy!("list only primaries in `server`, and secondaries in `verify`")),
             Self::NotPermitted { server, name, code } => {
                 Diagnosis::new(format!("{server} does not let this site write {name} ({code})"))
                     .with_effect("nothing was written")

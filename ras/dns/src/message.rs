@@ -158,6 +158,14 @@ pub(crate) fn add_prerequisite(
     }
 }
 
+pub(crate) fn add_fence_prerequisite(
+    message: &mut Message,
+    names: &ValidatedNames,
+    observed: &ObservedFence,
+) {
+    add_prerequisite(message, &names.fence_record_name, RecordType::TXT, &observed.rrset);
+}
+
 /// Builds the whole update message except for the new fence record, so that it can be prepared
 /// before the term is known.
 pub(crate) fn build_update_template(
@@ -192,7 +200,7 @@ pub(crate) fn build_fence_template(
     ttl: u32,
 ) -> Message {
     let (mut message, name) = (empty_update(&names.zone), &names.fence_record_name);
-    add_prerequisite(&mut message, name, RecordType::TXT, &observed.rrset);
+    add_fence_prerequisite(&mut message, names, observed);
     message.add_authority(empty_record(name, RecordType::TXT, DNSClass::ANY));
     for record in observed.rrset.iter().filter(|record| is_foreign_value(&txt_value(record))) {
         message.add_authority(Record::from_rdata(name.clone(), ttl, record.data.clone()));

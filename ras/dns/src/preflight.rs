@@ -19,11 +19,11 @@ use crate::error::{DnsEndpoint, DnsError, TsigFault};
 use crate::fence::{CompareAndSwapOutcome, DnsTerm};
 use crate::hosted_zone::{Credentials, HostedZone};
 use crate::limits::{CLOCK_SKEW_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
-use crate::message::{build_test_update, read_records, send_query};
+use crate::message::{read_records, send_query};
 use crate::pool::TrafficClass;
 use crate::propagation::{ServedRecords, format_client_delay, query_served_records};
 use crate::refusal::extract_soa;
-use crate::rfc2136::{require_no_cname, send_test_update};
+use crate::rfc2136::{require_no_cname, test_fenced_update};
 use crate::route53;
 use crate::settings::{NameServer, Primary, Settings, ValidatedNames};
 use crate::transport::{DnsConnection, ExchangeError};
@@ -176,12 +176,12 @@ async fn check_name_server(
         }
         ExchangeError::Failed(refused) => error("owner")(refused),
     })?;
-    let write = send_test_update(&mut stream, names, build_test_update(names), deadline).await;
+    let write = test_fenced_update(&mut stream, names, deadline).await;
     if write.is_ok() {
         require_no_cname(&mut stream, names, deadline).await.map_err(error("owner"))?;
     }
     results.push(check_name_ownership(names, &served, is_foreign));
-    results.push(write.map_or_else(error("write"), |_| {
+    results.push(write.map_or_else(error("write"), |()| {
         CheckResult::ok("write", "an update that changes nothing was accepted")
     }));
     // The negative caching TTL is the lower of the SOA's TTL and MINIMUM (RFC 2308 section 5).

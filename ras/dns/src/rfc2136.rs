@@ -7,9 +7,11 @@ use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::{CompareAndSwapOutcome, FenceRecord};
+use crate::limits::{INITIAL_READ_BACK_DELAY, MAX_READ_BACK_DELAY};
 use crate::message::{
-    ObservedFence, add_prerequisite, build_fence_template, build_test_update,
-    build_update_template, fence_txt_record, read_fence, read_records, send_query,
+    ObservedFence, add_fence_prerequisite, add_prerequisite, build_fence_template,
+    build_test_update, build_update_template, fence_txt_record, read_fence, read_records,
+    send_query,
 };
 use crate::pool::TrafficClass;
 use crate::propagation::ServedRecords;
@@ -129,7 +131,7 @@ impl Rfc2136Updater {
         deadline: Instant,
     ) -> Result<(), DnsError> {
         let mut stream = self.take_or_open_connection(TrafficClass::Check, names, deadline).await?;
-        send_test_update(&mut stream, names, build_test_update(names), deadline).await?;
+        test_fenced_update(&mut stream, names, deadline).await?;
         require_no_cname(&mut stream, names, deadline).await
     }
 
@@ -166,9 +168,32 @@ impl Rfc2136Updater {
     }
 }
 
-/// Sends a message from `build_test_update`. Returns false if a prerequisite has found a record
-/// that it forbids.
-pub(crate) async fn send_test_update(
+/// Sends an update that changes nothing, with the prerequisite of a real one. A secondary that
+/// forwards updates fails that for as long as it lacks the primary's fence record.
+pub(crate) async fn test_fenced_update(
+    stream: &mut DnsConnection,
+    names: &ValidatedNames,
+    deadline: Instant,
+) -> Result<(), DnsError> {
+    let (server, mut delay) = (stream.server_addr(), INITIAL_READ_BACK_DELAY);
+    loop {
+        let observed = read_fence(stream, names, deadline).await;
+        let observed = observed.map_err(|failure| failure.into_query_error(server.into()))?;
+        let mut message = build_test_update(names);
+        add_fence_prerequisite(&mut message, names, &observed);
+        if send_test_update(stream, names, message, deadline).await? {
+            return Ok(());
+        }
+        if delay > MAX_READ_BACK_DELAY || Instant::now() + delay * 2 > deadline {
+            return Err(DnsError::StaleSecondary { server });
+        }
+        tokio::time::sleep(delay).await;
+        delay *= 2;
+    }
+}
+
+/// Sends a message from `build_test_update`. Returns false if a prerequisite has failed.
+async fn send_test_update(
     stream: &mut DnsConnection,
     names: &ValidatedNames,
     message: Message,
@@ -184,7 +209,7 @@ pub(crate) async fn send_test_update(
     };
     match code {
         ResponseCode::NoError => Ok(true),
-        ResponseCode::YXRRSet => Ok(false),
+        ResponseCode::YXRRSet | ResponseCode::NXRRSet => Ok(false),
         code => Err(diagnose_refusal(stream, names, code, deadline).await),
     }
 }

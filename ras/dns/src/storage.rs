@@ -12,7 +12,7 @@ use std::time::Duration;
 use hickory_proto::rr::RecordType;
 use tokio::time::Instant;
 
-use crate::error::DnsError;
+use crate::error::{DnsEndpoint, DnsError};
 use crate::fence::{CompareAndSwapOutcome, FenceRecord, Nonce};
 use crate::message::send_query;
 use crate::pool::TrafficClass;
@@ -77,6 +77,9 @@ pub async fn test_storage(
     }
     match swap? {
         CompareAndSwapOutcome::Written => Ok(StorageTestOutcome::Stored),
+        CompareAndSwapOutcome::RaceLost if let DnsEndpoint::Server(server) = server => {
+            Err(DnsError::StaleSecondary { server })
+        }
         CompareAndSwapOutcome::RaceLost => Err(DnsError::Contended { attempts: 1 }),
         CompareAndSwapOutcome::ResponseLost => Err(DnsError::OutcomeUnknown { server }),
     }

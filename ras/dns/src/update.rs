@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::error::DnsError;
+use crate::error::{DnsEndpoint, DnsError};
 use crate::fence::{
     CompareAndSwapOutcome, DnsTerm, FenceRecord, Nonce, WriteDecision, decide_write,
 };
@@ -95,7 +95,8 @@ struct CachedFenceRead {
 enum AttemptOutcome {
     Written(Option<FenceRecord>),
     AlreadyApplied,
-    RaceLost,
+    /// Has the fence record that the update expected.
+    RaceLost(Option<FenceRecord>),
     UpdateResponseLost,
     ReadResponseLost,
 }
@@ -163,7 +164,8 @@ impl PreparedUpdate {
     ///
     /// # Errors
     ///
-    /// Fails if the primary refuses the update or misses the deadline, or if the name is a CNAME.
+    /// Fails if the primary refuses the update or misses the deadline, if its zone is outdated, or
+    /// if the name is a CNAME.
     pub async fn test_write(&mut self, deadline: Instant) -> Result<(), DnsError> {
         let Self { settings, names, updater, .. } = self;
         match updater {
@@ -205,6 +207,7 @@ impl PreparedUpdate {
         let started = Instant::now();
         let earlier_server_errors = self.route53_server_error_count();
         let mut in_doubt = false;
+        let (mut rejected_fence, mut is_stale) = (None, false);
         let mut delay = INITIAL_READ_BACK_DELAY;
         for attempts in 1..=MAX_UPDATE_ATTEMPTS {
             let applied = |previous_fence, read_back| {
@@ -223,7 +226,14 @@ impl PreparedUpdate {
                     return applied(previous_fence, false);
                 }
                 Ok(AttemptOutcome::AlreadyApplied) => return applied(None, true),
-                Ok(AttemptOutcome::RaceLost) => {}
+                // A winner would have changed the record, so the server's zone lags behind.
+                Ok(AttemptOutcome::RaceLost(expected)) => {
+                    is_stale = rejected_fence.replace(expected.clone()) == Some(expected);
+                    if is_stale {
+                        sleep_until(deadline.min(Instant::now() + delay)).await;
+                        delay = (delay * 2).min(MAX_READ_BACK_DELAY);
+                    }
+                }
                 Ok(AttemptOutcome::UpdateResponseLost) => in_doubt = true,
                 // Fail at once, unless an earlier attempt may have been applied (`in_doubt`). Even
                 // then, fail if the current fence record forbids our write, because no retry can
@@ -251,6 +261,9 @@ impl PreparedUpdate {
                 Err(DnsError::Route53Failure)
             }
             true => Err(DnsError::OutcomeUnknown { server }),
+            false if is_stale && let DnsEndpoint::Server(server) = server => {
+                Err(DnsError::StaleSecondary { server })
+            }
             false if Instant::now() >= deadline => Err(DnsError::NoResponse { server }),
             false => Err(DnsError::Contended { attempts: MAX_UPDATE_ATTEMPTS }),
         }
@@ -305,7 +318,7 @@ impl PreparedUpdate {
         };
         Ok(match swap {
             CompareAndSwapOutcome::Written => AttemptOutcome::Written(current),
-            CompareAndSwapOutcome::RaceLost => AttemptOutcome::RaceLost,
+            CompareAndSwapOutcome::RaceLost => AttemptOutcome::RaceLost(current),
             CompareAndSwapOutcome::ResponseLost => AttemptOutcome::UpdateResponseLost,
         })
     }

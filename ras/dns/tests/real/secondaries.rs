@@ -10,9 +10,18 @@ use tokio::time::Instant;
 use super::servers::{NameServerProcess, ServerKind, ServerOptions, free_socket_addr};
 use crate::common::test_deadline;
 
+#[derive(Clone, Copy)]
+struct SecondaryOptions {
+    sends_notify: bool,
+    forwards_updates: bool,
+}
+
+const NOTIFIED: SecondaryOptions = SecondaryOptions { sends_notify: true, forwards_updates: false };
+const STALE: SecondaryOptions = SecondaryOptions { sends_notify: false, ..NOTIFIED };
+
 /// Starts two BIND servers. The secondary has a different IP address, as in production.
 async fn start_primary_and_secondary(
-    sends_notify: bool,
+    SecondaryOptions { sends_notify, forwards_updates }: SecondaryOptions,
 ) -> Option<(NameServerProcess, NameServerProcess)> {
     let secondary_addr = free_socket_addr(Ipv6Addr::LOCALHOST);
     let options = ServerOptions {
@@ -23,6 +32,7 @@ async fn start_primary_and_secondary(
     let options = ServerOptions {
         listen_addr: Some(secondary_addr),
         primary: Some(primary.addr),
+        forwards_updates,
         ..ServerOptions::default()
     };
     let secondary = NameServerProcess::start_with(ServerKind::Bind, options).await?;
@@ -31,7 +41,7 @@ async fn start_primary_and_secondary(
 
 #[tokio::test]
 async fn update_to_secondary_fails_as_not_primary() {
-    let Some((_primary, secondary)) = start_primary_and_secondary(true).await else { return };
+    let Some((_primary, secondary)) = start_primary_and_secondary(NOTIFIED).await else { return };
     let error = secondary.signed_update(0, 1).apply(test_deadline()).await.unwrap_err();
     let DnsError::NotPrimary { primary, .. } = &error else { panic!("{error}") };
     assert_eq!(primary, "ns.demo.test.");
@@ -42,8 +52,29 @@ async fn update_to_secondary_fails_as_not_primary() {
 }
 
 #[tokio::test]
+async fn forwarding_secondary_fails_its_test_and_updates_once_it_is_stale() {
+    let options = SecondaryOptions { forwards_updates: true, ..STALE };
+    let Some((primary, secondary)) = start_primary_and_secondary(options).await else { return };
+    let mut update = PreparedUpdate::new(secondary.site_settings(1)).unwrap();
+    update.test_write(test_deadline()).await.unwrap();
+    primary.signed_update(0, 1).apply(test_deadline()).await.unwrap();
+    let stale = DnsError::StaleSecondary { server: secondary.addr };
+    assert_eq!(update.test_write(test_deadline()).await, Err(stale.clone()));
+    assert_eq!(update.write(DnsTerm(2), test_deadline()).await, Err(stale));
+}
+
+#[tokio::test]
+async fn forwarding_secondary_writes_after_its_zone_transfer() {
+    let options = SecondaryOptions { forwards_updates: true, ..NOTIFIED };
+    let Some((_primary, secondary)) = start_primary_and_secondary(options).await else { return };
+    for term in 1..=3 {
+        secondary.signed_update(0, term).apply(test_deadline()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn verification_waits_until_all_servers_have_update() {
-    let Some((primary, secondary)) = start_primary_and_secondary(true).await else { return };
+    let Some((primary, secondary)) = start_primary_and_secondary(NOTIFIED).await else { return };
     let mut settings = primary.site_settings(0);
     settings.verify_servers = vec![primary.addr, secondary.addr];
     let mut prepared = PreparedUpdate::new(settings.clone()).unwrap();
@@ -67,7 +98,7 @@ async fn verification_waits_until_all_servers_have_update() {
 
 #[tokio::test]
 async fn secondary_without_notify_is_reported_as_behind() {
-    let Some((primary, secondary)) = start_primary_and_secondary(false).await else { return };
+    let Some((primary, secondary)) = start_primary_and_secondary(STALE).await else { return };
     let mut settings = primary.site_settings(0);
     settings.verify_servers = vec![secondary.addr];
     PreparedUpdate::new(settings.clone())

@@ -44,6 +44,8 @@ pub(crate) struct ServerOptions {
     pub(crate) listen_addr: Option<SocketAddr>,
     /// Makes the server a secondary of this primary.
     pub(crate) primary: Option<SocketAddr>,
+    /// Only for a secondary.
+    pub(crate) forwards_updates: bool,
     pub(crate) notify_target: Option<SocketAddr>,
     pub(crate) clock_offset_secs: Option<i64>,
     /// Further records of the zone: full name, type and data, with names lacking the final dot.
@@ -184,6 +186,9 @@ fn write_bind_config(dir: &Path, addr: SocketAddr, options: &ServerOptions) {
         let _ = write!(zone, "type secondary; primaries port {} {{ ", primary.port());
         // The secondary listens on IPv6, so NOTIFY messages come from ::1.
         let _ = writeln!(zone, "{}; }}; allow-notify {{ ::1; }};", primary.ip());
+        if options.forwards_updates {
+            zone += "allow-update-forwarding { any; };\n";
+        }
     } else {
         write_zone_file(&dir.join("demo.zone"), options);
         zone += "type primary; update-policy {\n grant site. name www.demo.test. A AAAA;\n \

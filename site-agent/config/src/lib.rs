@@ -208,8 +208,9 @@ impl Config {
         Ok(path)
     }
 
-    /// Works like `save_runtime_copy`, but `pending_tickets` also keep the addresses and daemon
-    /// routes of the previous copy. They still run with those, so an emergency stop needs them.
+    /// Works like `save_runtime_copy`, but `pending_tickets` also keep the resources, addresses and
+    /// daemon routes of the previous copy. They still run with those, so an emergency stop and the
+    /// successor of a crashed agent need them.
     ///
     /// # Errors
     ///
@@ -220,7 +221,10 @@ impl Config {
             return self.save_runtime_copy().map(drop);
         }
         let previous = Self::load(&self.runtime_dir().join(IN_USE_CONFIG_FILE_NAME)).ok();
-        let merged = previous.and_then(|old| self.with_endpoints_of(&old, pending_tickets));
+        let merged = previous.and_then(|old| {
+            let merged = self.with_endpoints_of(&old, pending_tickets)?;
+            Some(merged.with_resources_of(&old, pending_tickets))
+        });
         merged.as_ref().unwrap_or(self).save_runtime_copy()?;
         merged.map(drop).ok_or_else(|| {
             let names = pending_tickets.join(", ");

@@ -109,6 +109,19 @@ impl Config {
         is_valid.then_some(merged)
     }
 
+    /// Gives `tickets` the resources that they have in `old`, unless that result is invalid, as
+    /// after a resource has passed to another ticket.
+    pub(crate) fn with_resources_of(self, old: &Config, tickets: &[String]) -> Config {
+        let mut merged = self.clone();
+        for ticket in merged.tickets.iter_mut().filter(|ticket| tickets.contains(&ticket.name)) {
+            if let Some(old) = old.ticket(&ticket.name) {
+                ticket.resources.clone_from(&old.resources);
+            }
+        }
+        let is_valid = check_config(&merged).iter().all(|d| d.level != DiagnosticLevel::Error);
+        if is_valid { merged } else { self }
+    }
+
     pub fn tickets_with_freeze_policy(&self) -> BTreeSet<String> {
         self.tickets.iter().filter(|t| t.has_freeze_policy()).map(|t| t.name.clone()).collect()
     }

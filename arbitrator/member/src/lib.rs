@@ -33,7 +33,9 @@ pub use host::{
 pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
 pub use machine::{MachineIdentity, MachineRecord};
-pub use task::diagnostics::{DiagnosticMessage, EchoResponse, JournalInfo, MAX_DESCRIPTION_BYTES};
+pub use task::diagnostics::{
+    DiagnosticMessage, EchoResponse, JournalInfo, MAX_DESCRIPTION_BYTES, MoveCheckRequest,
+};
 pub use task::links::{PeerConnectivity, connection_timers};
 pub use task::{
     MemberCounters, MemberCountersSnapshot, MemberEvent, MemberHandle, MemberUnavailable,

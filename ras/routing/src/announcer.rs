@@ -202,6 +202,14 @@ impl Announcer {
         }
     }
 
+    /// Returns a future that has a routing daemon checked at once, and ends when
+    /// `cached_route_status` has the result. Returns `None` for a built-in speaker, whose status is
+    /// always current.
+    pub fn refresh_route_status(&self, prefix: IpNet) -> Option<impl Future<Output = ()> + use<>> {
+        let RunningBackend::Daemon(daemon) = &self.0 else { return None };
+        Some(daemon.reconciler.refresh_route_status(prefix))
+    }
+
     /// Replaces the advertisement of each prefix. If the backend is a routing daemon, waits until
     /// it has confirmed the change.
     ///

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tierce_routing_daemons::{
     DaemonSettings, IpNet, PreflightGrade, Route, RouterError, RoutingProtocol,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -35,6 +35,7 @@ const PRESENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// With many prefixes, the interval grows so that these queries stay this far apart.
 const MIN_PRESENCE_QUERY_GAP: Duration = Duration::from_millis(50);
 const MAX_QUEUED_REPAIRS: usize = 256;
+const MAX_QUEUED_CHECK_REQUESTS: usize = 1_024;
 
 #[derive(Clone, Debug, PartialEq)]
 enum DesiredRoute {
@@ -48,6 +49,9 @@ enum DesiredRoute {
 
 type DesiredRoutes = BTreeMap<IpNet, DesiredRoute>;
 
+/// The task drops the sender once it has published the prefix's new status.
+type CheckRequest = (IpNet, oneshot::Sender<()>);
+
 /// A handle to the background task that updates the routing daemon. Dropping the handle ends the
 /// task once it has tried to send the last changes. The task connects to the daemon only once it
 /// has been given a prefix.
@@ -56,6 +60,7 @@ pub(crate) struct RouteReconciler {
     desired_routes: watch::Sender<DesiredRoutes>,
     statuses: watch::Receiver<BTreeMap<IpNet, RouteStatus>>,
     repairs: mpsc::Receiver<(IpNet, RouteDrift)>,
+    check_requests: mpsc::Sender<CheckRequest>,
     task: JoinHandle<()>,
 }
 
@@ -78,7 +83,17 @@ impl RouteReconciler {
             status_tx,
             repair_tx,
         };
-        Self { desired_routes, statuses, repairs, task: tokio::spawn(task.run(changes)) }
+        let (check_requests, request_rx) = mpsc::channel(MAX_QUEUED_CHECK_REQUESTS);
+        let task = tokio::spawn(task.run(changes, request_rx));
+        Self { desired_routes, statuses, repairs, check_requests, task }
+    }
+
+    pub(crate) fn refresh_route_status(&self, prefix: IpNet) -> impl Future<Output = ()> + use<> {
+        let (requests, (waiter, completion)) = (self.check_requests.clone(), oneshot::channel());
+        async move {
+            let _ = requests.send((prefix, waiter)).await;
+            let _ = completion.await;
+        }
     }
 
     pub(crate) fn adopt_prefix(&self, prefix: IpNet) {
@@ -131,6 +146,7 @@ struct PrefixState {
     has_failed: bool,
     was_originated: bool,
     drift_tracker: DriftTracker,
+    check_waiters: Vec<oneshot::Sender<()>>,
 }
 
 impl PrefixState {
@@ -145,6 +161,7 @@ impl PrefixState {
             has_failed: false,
             was_originated: false,
             drift_tracker: DriftTracker::default(),
+            check_waiters: Vec::new(),
         }
     }
 
@@ -168,8 +185,13 @@ struct ReconcilerTask {
 
 impl ReconcilerTask {
     /// Handles one prefix in each iteration, so that a change waits for at most one request.
-    async fn run(mut self, mut changes: watch::Receiver<DesiredRoutes>) {
+    async fn run(
+        mut self,
+        mut changes: watch::Receiver<DesiredRoutes>,
+        mut check_requests: mpsc::Receiver<CheckRequest>,
+    ) {
         let mut states: BTreeMap<IpNet, PrefixState> = BTreeMap::new();
+        let mut received_request = None;
         loop {
             let is_closed = changes.has_changed().is_err();
             let targets = changes.borrow_and_update().clone();
@@ -187,6 +209,13 @@ impl ReconcilerTask {
             }
             // Updates that are due go before checks that are due.
             let now = Instant::now();
+            let queued = std::iter::from_fn(|| check_requests.try_recv().ok());
+            for (prefix, waiter) in received_request.take().into_iter().chain(queued) {
+                if let Some(state) = states.get_mut(&prefix) {
+                    state.check_waiters.push(waiter);
+                    state.due_at = now;
+                }
+            }
             self.prefix_count = u32::try_from(states.len()).unwrap_or(u32::MAX);
             let next = states
                 .iter_mut()
@@ -200,9 +229,13 @@ impl ReconcilerTask {
                 }
                 Some((_, state)) => tokio::select! {
                     _ = changes.changed() => {}
+                    Some(request) = check_requests.recv() => received_request = Some(request),
                     () = sleep_until(state.wake_at()) => {}
                 },
-                None => drop(changes.changed().await),
+                None => tokio::select! {
+                    _ = changes.changed() => {}
+                    Some(request) = check_requests.recv() => received_request = Some(request),
+                },
             }
         }
     }
@@ -258,7 +291,7 @@ impl ReconcilerTask {
                 if is_conclusive { DiagnosticSubject::Backend } else { DiagnosticSubject::Query };
             let diagnostics =
                 vec![Diagnostic { subject, ..Diagnostic::new(PreflightGrade::Bad, error) }];
-            self.publish_status(prefix, RouteStatus { peers: Vec::new(), diagnostics });
+            self.publish_status(prefix, state, RouteStatus { peers: Vec::new(), diagnostics });
         }
     }
 
@@ -311,7 +344,7 @@ impl ReconcilerTask {
             subject: DiagnosticSubject::Drift(drift),
             text: drift.describe(self.daemon_name, prefix),
         }));
-        self.publish_status(prefix, status);
+        self.publish_status(prefix, state, status);
         let was_originated = std::mem::replace(&mut state.was_originated, is_originated);
         if self.checks_absence && state.target == DesiredRoute::Route(None) {
             if !is_originated {
@@ -327,7 +360,8 @@ impl ReconcilerTask {
         Ok(())
     }
 
-    fn publish_status(&self, prefix: IpNet, status: RouteStatus) {
+    fn publish_status(&self, prefix: IpNet, state: &mut PrefixState, status: RouteStatus) {
         self.status_tx.send_modify(|statuses| drop(statuses.insert(prefix, status)));
+        state.check_waiters.clear();
     }
 }

@@ -86,6 +86,17 @@ async fn unreachable_daemon_fails_advertisement_and_appears_in_status() {
     .await;
 }
 
+#[tokio::test]
+async fn refreshed_status_shows_an_unreachable_daemon() {
+    let backend = Backend::Daemon(unreachable_daemon_config(RoutingProtocol::Bgp));
+    let announcer = Announcer::spawn(backend).unwrap();
+    announcer.request_advertisement(service_prefix(), Withdrawn).unwrap();
+    let refresh = announcer.refresh_route_status(service_prefix()).unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, refresh).await.unwrap();
+    let diagnostics = announcer.cached_route_status(service_prefix()).diagnostics;
+    assert!(diagnostics.iter().any(|d| d.grade == PreflightGrade::Bad), "{diagnostics:?}");
+}
+
 #[test]
 fn daemon_route_is_built_only_if_protocol_can_express_it() {
     let bgp = unreachable_daemon_config(RoutingProtocol::Bgp);

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use nix::sys::statvfs::statvfs;
 use tierce_api::check::Check;
 use tierce_api::control::{ResourceState, RouteView};
-use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_api::finding::{Cause, Finding};
 use tierce_config::{Config, TicketConfig};
 use tierce_executor::AgentName;
 use tierce_gate::Gate;
 use tierce_gate::vip::{AssignedAddress, VipError, VipManager};
 use tierce_handover::has_failed_start;
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::report::Fault;
@@ -106,20 +106,21 @@ pub(crate) fn local_ticket_fault(
     Some(Fault::new(term, cause, reason))
 }
 
-/// Returns a finding if a standby's routes or names have yet to prove that they work. It makes a
-/// planned move wait, because a new agent withdraws the faults that its predecessor has reported.
-pub(crate) fn unchecked_endpoints_finding<'a>(
-    mut runs: impl Iterator<Item = &'a LocalTicketStatus>,
-) -> Option<Finding> {
-    let lacks_session = |route: &RouteView| !route.peers.iter().any(|peer| peer.up);
-    let is_unchecked = runs.any(|run| {
-        !run.is_active() && (run.dns.is_unchecked || run.routes.iter().any(lacks_session))
-    });
-    is_unchecked.then(|| {
-        let text = "its agent has just started, and has yet to check its routes and names";
-        let next = remedy!("wait: {}", Tierce::StatusWatch);
-        Finding::new(Severity::Unknown, Cause::Starting, text, next)
-    })
+/// Returns the reason why clients would not reach this standby after a move, and its remedy. Unlike
+/// [`local_ticket_fault`], this also judges a ticket whose resources are being probed.
+pub(crate) fn find_endpoint_obstacle(status: &LocalTicketStatus) -> Option<(String, Remedy)> {
+    if status.is_active() {
+        return None;
+    }
+    let route = status.routes.iter().find_map(route_failure_reason);
+    if let Some(reason) = route.or_else(|| describe_failed_route_check(status)) {
+        return Some((reason, Tierce::RouteTest.into()));
+    }
+    if let Some(Fault { reason, remedy, .. }) = status.dns.fault.clone() {
+        return Some((reason, remedy.unwrap_or_else(|| Tierce::DnsTest.into())));
+    }
+    let finding = status.dns.finding.clone().filter(|f| f.cause == Cause::StandbyUnfit)?;
+    Some((finding.text, finding.remedy))
 }
 
 /// Returns true if the site that reports `fault` has no grant, and has not yet confirmed that the

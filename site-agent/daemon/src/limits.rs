@@ -94,9 +94,11 @@ pub const MAX_START_RETRY_DELAY: Duration = Duration::from_mins(1);
 /// How long a move or a revoke waits for a site to withdraw a reported fault. A repaired standby
 /// needs this time to run one probe at the default interval and to publish the result.
 pub const FAULT_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(12);
-/// For this long after its start, an agent delays moves to routes and names that it has not
-/// checked. A silent name server becomes a fault within this time, but Route 53 can take longer.
-pub const FIRST_ENDPOINT_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a move waits for its target to test the routes and names. A silent name server fails
+/// its test sooner.
+pub const MOVE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaces [`MOVE_CHECK_TIMEOUT`] if the client's wait is even shorter than this.
+pub const MIN_MOVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MIN_HEALTH_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits a status response, a metrics scrape and a batch of alerts, because the loss of a site can
 /// cause a finding for each ticket.

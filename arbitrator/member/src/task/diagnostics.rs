@@ -1,14 +1,16 @@
-//! Echo probes, and the exchange of headroom and descriptions between sites. All are for display
-//! only, so they bypass the protocol core and the ledger.
+//! Echo probes, the check of a move's target, and the exchange of headroom and descriptions between
+//! sites. No grant depends on them, so they bypass the protocol core and the ledger.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tierce_link::{Identity, Name, Role as LinkRole};
 use tierce_ticket::configuration::Role;
+use tierce_ticket::finding::Finding;
 use tierce_ticket::headroom::HeadroomReport;
-use tierce_ticket::ids::MemberName;
+use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::time::HolderTime;
 use tierce_wire::{Channel, encode_frame};
 use tokio::sync::{mpsc, oneshot};
@@ -19,6 +21,7 @@ use crate::journal::Journal;
 
 /// A description shares its stream with the ledger, so it is no larger than a part of a snapshot.
 pub const MAX_DESCRIPTION_BYTES: usize = tierce_ticket::limits::SNAPSHOT_PART_BYTES;
+const MOVE_CHECK_QUEUE_CAPACITY: usize = 1_024;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum DiagnosticMessage {
@@ -26,6 +29,21 @@ pub enum DiagnosticMessage {
     EchoResponse { sent_at: HolderTime, journal: JournalInfo },
     Headroom(HeadroomReport),
     Description(Arc<str>),
+    MoveCheckRequest { id: u64, ticket: TicketName },
+    MoveCheckResponse { id: u64, obstacle: Option<Finding> },
+}
+
+/// A site's request to test whether clients would reach `ticket` after a move to this site.
+#[derive(Debug)]
+pub struct MoveCheckRequest {
+    pub ticket: TicketName,
+    from: MemberName,
+    id: u64,
+}
+
+struct PendingMoveCheck {
+    target: MemberName,
+    reply: oneshot::Sender<Option<Finding>>,
 }
 
 /// A member's answer to a probe. Both times are on this member's clock.
@@ -52,6 +70,9 @@ pub(crate) enum DiagnosticInput {
     QueryHeadroom(oneshot::Sender<BTreeMap<MemberName, HeadroomReport>>),
     SetDescription(Arc<str>),
     QueryDescriptions(oneshot::Sender<BTreeMap<MemberName, Arc<str>>>),
+    RequestMoveCheck(MemberName, TicketName, oneshot::Sender<Option<Finding>>),
+    ListenForMoveChecks(mpsc::Sender<MoveCheckRequest>),
+    RespondToMoveCheck(MoveCheckRequest, Option<Finding>),
 }
 
 #[derive(Default)]
@@ -63,6 +84,25 @@ pub(super) struct DiagnosticState {
     pub(super) headroom_by_site: BTreeMap<MemberName, HeadroomReport>,
     /// Includes this site.
     pub(super) descriptions_by_site: BTreeMap<MemberName, Arc<str>>,
+    move_check_listener: Option<mpsc::Sender<MoveCheckRequest>>,
+    pending_move_checks: BTreeMap<u64, PendingMoveCheck>,
+    last_move_check_id: u64,
+}
+
+impl DiagnosticState {
+    fn deliver_move_check(&self, request: MoveCheckRequest) {
+        if let Some(listener) = &self.move_check_listener {
+            let _ = listener.try_send(request);
+        }
+    }
+
+    fn complete_move_check(&mut self, from: &MemberName, id: u64, obstacle: Option<Finding>) {
+        if let Entry::Occupied(check) = self.pending_move_checks.entry(id)
+            && check.get().target == *from
+        {
+            let _ = check.remove().reply.send(obstacle);
+        }
+    }
 }
 
 impl MemberHandle {
@@ -107,6 +147,38 @@ impl MemberHandle {
         let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
         descriptions.await.unwrap_or_default()
     }
+
+    /// Asks `target`, which may be this site, for an obstacle to a move of `ticket` there. Returns
+    /// `None` if it has found none, or if this site has no link to it. The caller needs a timeout,
+    /// because a request or a response can be lost.
+    pub async fn check_move_target(
+        &self,
+        target: MemberName,
+        ticket: TicketName,
+    ) -> Option<Finding> {
+        let (reply, obstacle) = oneshot::channel();
+        let input = DiagnosticInput::RequestMoveCheck(target, ticket, reply);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+        obstacle.await.ok().flatten()
+    }
+
+    /// Returns the requests of [`Self::check_move_target`] for this site, from now on.
+    pub async fn listen_for_move_checks(&self) -> mpsc::Receiver<MoveCheckRequest> {
+        let (listener, requests) = mpsc::channel(MOVE_CHECK_QUEUE_CAPACITY);
+        let input = DiagnosticInput::ListenForMoveChecks(listener);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+        requests
+    }
+
+    /// `obstacle` goes to another site, so it must contain no secret.
+    pub async fn respond_to_move_check(
+        &self,
+        request: MoveCheckRequest,
+        obstacle: Option<Finding>,
+    ) {
+        let input = DiagnosticInput::RespondToMoveCheck(request, obstacle);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+    }
 }
 
 impl MemberTask {
@@ -135,6 +207,37 @@ impl MemberTask {
             }
             DiagnosticInput::QueryDescriptions(reply) => {
                 let _ = reply.send(self.diagnostics.descriptions_by_site.clone());
+            }
+            DiagnosticInput::RequestMoveCheck(target, ticket, reply) => {
+                let state = &mut self.diagnostics;
+                let is_local = target == local_name;
+                if !is_local && !state.connected_sites.contains(&target) {
+                    return;
+                }
+                // The clock keeps a restarted agent from taking a response to its predecessor.
+                let now_us = (clocks::now().holder - HolderTime::default()).as_micros() as u64;
+                let id = now_us.max(state.last_move_check_id + 1);
+                state.last_move_check_id = id;
+                state.pending_move_checks.retain(|_, check| !check.reply.is_closed());
+                let check = PendingMoveCheck { target: target.clone(), reply };
+                state.pending_move_checks.insert(id, check);
+                if is_local {
+                    state.deliver_move_check(MoveCheckRequest { ticket, from: local_name, id });
+                } else {
+                    let request = DiagnosticMessage::MoveCheckRequest { id, ticket };
+                    self.send_diagnostic(&target, &request);
+                }
+            }
+            DiagnosticInput::ListenForMoveChecks(listener) => {
+                self.diagnostics.move_check_listener = Some(listener);
+            }
+            DiagnosticInput::RespondToMoveCheck(MoveCheckRequest { from, id, .. }, obstacle) => {
+                if from == local_name {
+                    self.diagnostics.complete_move_check(&from, id, obstacle);
+                } else {
+                    let response = DiagnosticMessage::MoveCheckResponse { id, obstacle };
+                    self.send_diagnostic(&from, &response);
+                }
             }
         }
     }
@@ -167,7 +270,16 @@ impl MemberTask {
             DiagnosticMessage::Description(text) if is_between_sites => {
                 self.diagnostics.descriptions_by_site.insert(from.clone(), text);
             }
-            DiagnosticMessage::Headroom(_) | DiagnosticMessage::Description(_) => {}
+            DiagnosticMessage::MoveCheckRequest { id, ticket } if is_between_sites => {
+                let request = MoveCheckRequest { ticket, from: from.clone(), id };
+                self.diagnostics.deliver_move_check(request);
+            }
+            DiagnosticMessage::MoveCheckResponse { id, obstacle } => {
+                self.diagnostics.complete_move_check(from, id, obstacle);
+            }
+            DiagnosticMessage::Headroom(_)
+            | DiagnosticMessage::Description(_)
+            | DiagnosticMessage::MoveCheckRequest { .. } => {}
         }
         Some(())
     }
@@ -216,10 +328,10 @@ impl MemberTask {
         let (tenant, to) = (&self.identity.tenant, Name::new(to.as_str()).ok()?);
         let frame = encode_frame(Channel::Diagnostics, message).ok()?.into();
         match message {
-            DiagnosticMessage::Headroom(_) | DiagnosticMessage::Description(_) => {
-                self.link.send_frame(tenant, &to, frame).ok()
+            DiagnosticMessage::EchoRequest { .. } | DiagnosticMessage::EchoResponse { .. } => {
+                self.link.send_datagram(tenant, &to, frame).ok()
             }
-            _ => self.link.send_datagram(tenant, &to, frame).ok(),
+            _ => self.link.send_frame(tenant, &to, frame).ok(),
         }
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tierce_api::finding::Cause;
 use tierce_gate::vip::VipManager;
 use tierce_sys::task::spawn_blocking;
 use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
@@ -245,11 +244,7 @@ fn commands_to_publish_health(
     };
     if is_due {
         let update = Box::new(SiteUpdate::Report(reports.site.clone()));
-        // A move must see that the endpoints are unchecked before it sees a fault withdrawn.
-        let is_urgent = registry.site_report(local_site).is_some()
-            && reports.site.findings.iter().any(|finding| finding.cause == Cause::Starting);
-        let position = if is_urgent { 0 } else { changes.len() };
-        changes.insert(position, Command::RecordSite { site: local_site.clone(), update });
+        changes.push(Command::RecordSite { site: local_site.clone(), update });
     }
     changes
 }

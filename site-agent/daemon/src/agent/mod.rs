@@ -47,6 +47,7 @@ mod headroom;
 mod health_publisher;
 mod known_sites;
 mod ledger_events;
+mod move_checks;
 mod outages;
 mod probes;
 mod report_listener;

@@ -318,6 +318,7 @@ pub(super) async fn start_agent(
     }
     crate::alerts::configure_hooks(&shared);
     tokio::spawn(crate::alerts::poll_and_alert_on_changes(shared.clone()));
+    tokio::spawn(super::move_checks::serve_move_checks(shared.clone()));
     tokio::spawn(control::serve(listener, shared.clone()));
     tokio::spawn(super::health_publisher::publish_health(shared.clone()));
     tokio::spawn(super::copies::supervise_copies(shared.clone()));

@@ -221,6 +221,14 @@ impl RouteAnnouncers {
         survives_by_prefix.values().any(|survives| !survives)
     }
 
+    /// See [`Announcer::refresh_route_status`].
+    pub(crate) fn refresh_route_status(
+        &self,
+        route: &RouteConfig,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        self.announcers.get(&route.speaker_sharing_key())?.refresh_route_status(route.prefix())
+    }
+
     /// Returns the last known state of a route. `addresses` are those of its ticket.
     pub(crate) fn route_view(&self, route: &RouteConfig, addresses: &[AddressConfig]) -> RouteView {
         let key = route.speaker_sharing_key();

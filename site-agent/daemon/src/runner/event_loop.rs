@@ -392,6 +392,9 @@ impl RunnerTask {
                         self.index_by_name.get(&name).map(|index| self.ticket_status(*index)),
                     );
                 }
+                RunnerRequest::CheckEndpoints(name, reply) => {
+                    self.spawn_endpoint_checks(&name, reply);
+                }
                 RunnerRequest::Reconfigure(tickets, timing) => {
                     self.set_timing(now, timing);
                     self.load_ticket_settings(&tickets);

@@ -383,6 +383,7 @@ impl Runner {
 pub(crate) enum RunnerRequest {
     View(oneshot::Sender<RunnerView>),
     TicketStatus(String, oneshot::Sender<Option<LocalTicketStatus>>),
+    CheckEndpoints(String, oneshot::Sender<()>),
     Reconfigure(Vec<TicketConfig>, Timing),
     PreloadRouteBackends(PreloadedBackends),
     SetRemotePrefixes(Option<BTreeMap<String, RemotePrefixes>>),
@@ -467,6 +468,14 @@ impl RunnerHandle {
         let (reply_tx, reply_rx) = oneshot::channel();
         self.send_request(RunnerRequest::TicketStatus(ticket.to_owned(), reply_tx));
         reply_rx.await.ok()?
+    }
+
+    /// Tests the routes and names that a move of `ticket` to this site would need. Returns once the
+    /// ticket's status has the results.
+    pub(crate) async fn check_endpoints(&self, ticket: &str) {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.send_request(RunnerRequest::CheckEndpoints(ticket.to_owned(), reply_tx));
+        let _ = reply_rx.await;
     }
 
     /// Sets new ticket settings and lease times. A running ticket gets its new settings at its next

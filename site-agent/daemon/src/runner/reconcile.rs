@@ -1,9 +1,10 @@
 //! Tells the reconciler which systemd units are configured, so that it can restore their drop-ins,
-//! and forwards its repairs to the history.
+//! forwards its repairs to the history, and brings its checks forward for a planned move.
 
 use tierce_cluster::repairs::RepairEvent;
 use tierce_executor::{Executor, ManagedUnit};
 use tierce_reconciler::{Reconciler, Repair, RepairSubject};
+use tokio::sync::oneshot;
 
 use super::RunnerEvent;
 use super::event_loop::RunnerTask;
@@ -37,6 +38,21 @@ impl RunnerTask {
         self.reconciler.set_managed_units(units);
         let settings = self.tickets.iter().map(|entry| &entry.settings);
         self.endpoints.publish_gate_coverage(&self.reconciler, settings);
+    }
+
+    /// Drops or completes `reply` when the checks have ended.
+    pub(super) fn spawn_endpoint_checks(&self, ticket: &str, reply: oneshot::Sender<()>) {
+        let Some(&index) = self.index_by_name.get(ticket) else { return };
+        let mut checks = self.dns_names.spawn_move_tests(index);
+        let routes = self.tickets[index].settings.routes.iter();
+        for check in routes.filter_map(|r| self.endpoints.route_announcers.refresh_route_status(r))
+        {
+            checks.spawn(check);
+        }
+        tokio::spawn(async move {
+            checks.join_all().await;
+            let _ = reply.send(());
+        });
     }
 
     pub(super) fn report_repairs(&mut self, mut repairs: Vec<Repair>) {

@@ -10,6 +10,7 @@ pub(crate) mod findings;
 mod headroom;
 pub(crate) mod plan;
 mod probes;
+mod site_findings;
 pub(crate) mod status;
 pub(crate) mod ticket;
 
@@ -29,8 +30,7 @@ use tierce_ticket::headroom::HeadroomReport;
 use tierce_ticket::ids::{MemberName, TicketId};
 use tierce_ticket::report::Fault;
 
-use crate::health::unchecked_endpoints_finding;
-use crate::limits::{ASSUMED_FSYNC_LATENCY, FIRST_ENDPOINT_CHECK_TIMEOUT};
+use crate::limits::ASSUMED_FSYNC_LATENCY;
 use crate::runner::RunnerView;
 use crate::shared::{AgentContext, ProbeKey, ProbeStatus, StartStopStats};
 use crate::snapshot::{EligibilityScope, MemberSnapshot};
@@ -143,9 +143,6 @@ impl AgentSnapshot {
         let state = shared.state();
         let services = state.shared_services.as_deref().unwrap_or_default();
         runner.findings.extend(services.iter().map(crate::shared_services::SharedService::finding));
-        if shared.active_since.elapsed() < FIRST_ENDPOINT_CHECK_TIMEOUT {
-            runner.findings.splice(..0, unchecked_endpoints_finding(runner.tickets.values()));
-        }
         // Without a majority, this member's ledger may lag behind the holder's fence record.
         let applied_index = member_state.is_quorate().then_some(member_state.applied_index);
         let faults = runner.tickets.iter().filter_map(|(name, status)| {

@@ -213,12 +213,6 @@ impl AgentSnapshot {
     }
 
     /// Ignores the findings of a site without a session, because they are stale.
-    /// True while the new agent of `site` has yet to check its routes and names.
-    pub(crate) fn is_checking_endpoints(&self, site: &MemberName) -> bool {
-        let findings = self.site_findings(site).unwrap_or_default();
-        findings.iter().any(|finding| finding.cause == Cause::Starting)
-    }
-
     fn site_findings(&self, site: &MemberName) -> Option<&[Finding]> {
         if *site == self.member_state.local_name {
             Some(&self.local.runner.findings)

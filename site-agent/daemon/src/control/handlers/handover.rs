@@ -1,23 +1,26 @@
 //! Handles the requests that change a ticket's holder: grant, move and revoke.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tierce_api::control::Reply;
+use tierce_api::finding::Finding;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::ids::{MemberName, Term, TicketName};
 use tierce_ticket::registry::{Ownership, Ticket};
 use tierce_ticket::report::TicketUpdate;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::data::refusal_error;
 use super::{HandlerResult, RequestContext};
 use crate::capabilities;
 use crate::control::response::{self, RequestError, error_view, exit_code, inspect_hint};
 use crate::control::wait::CommandGoal;
 use crate::format::saturating_millis;
 use crate::limits::{
-    FAULT_WITHDRAWAL_TIMEOUT, FIRST_ENDPOINT_CHECK_TIMEOUT, HOUSEKEEPING_INTERVAL,
-    MIN_HEALTH_PUBLISH_INTERVAL,
+    FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL,
+    MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT, PROGRESS_MESSAGE_INTERVAL,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -110,74 +113,109 @@ impl RequestContext<'_> {
     }
 
     /// Refuses a move or a revoke that the sites' reports show to be blocked, so that the service
-    /// is not stopped for nothing. The fault may have been repaired since the last report, so this
-    /// first waits briefly for a newer one.
+    /// is not stopped for nothing.
     pub(super) async fn reject_blocked_handover(
         &self,
         name: &TicketName,
         to: Option<&MemberName>,
         wait_ms: u64,
     ) -> Result<(), RequestError> {
-        let timeout = FAULT_WITHDRAWAL_TIMEOUT.min(Duration::from_millis(wait_ms));
-        let mut announced = false;
-        loop {
-            let state = self.capture_snapshot(EligibilityScope::None).await?;
-            let ticket = state.member_state.ticket(name.as_str());
-            reject_stopping_target(ticket, to)?;
-            let mut obstacle = ticket.and_then(|t| {
-                state
-                    .handover_blocker(t, to)
-                    .or_else(|| state.replication_blocker(t, to?, |_| true))
-            });
-            // Also ask the local cluster directly, because this site's published report may not
-            // show a maintenance that has just started.
-            if obstacle.is_none()
-                && to != Some(&self.shared.member_name)
-                && self.shared.runner.backend().has_running_unmanaged_resource(name.as_str()).await
-            {
-                obstacle = Some(capabilities::unmanaged_resource_finding(&self.shared.member_name));
-            }
-            let Some(reason) = obstacle else {
-                // The target ends this state by itself, with a fault or without one.
-                let Some(to) = to.filter(|to| {
-                    ticket.and_then(Ticket::holder).is_some_and(|grant| grant.site != *to)
-                        && state.is_checking_endpoints(to)
-                        && self.started_at.elapsed() < FIRST_ENDPOINT_CHECK_TIMEOUT
-                }) else {
-                    return Ok(());
-                };
-                if !std::mem::replace(&mut announced, true) {
-                    let text = format!("waiting until {to} has checked its routes and names");
-                    let _ = self.progress.send(Reply::Progress { text }).await;
-                }
-                tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
-                continue;
-            };
-            if self.started_at.elapsed() >= timeout {
-                let next = match to {
-                    Some(to) => format!("or: {}", Tierce::TicketsMoveForce(&name, &to)),
-                    None => format!("or at the holder: {}", Tierce::TicketsRevokeForce(&name)),
-                };
-                let (hint, next) = (
-                    inspect_hint(Some(name.as_str())),
-                    remedy!("remove the cause ({}), {next}", reason.remedy),
-                );
-                return Err(error_view(
-                    exit_code::NOT_NOW,
-                    reason.text,
-                    "nothing has changed",
-                    hint,
-                    next,
-                )
-                .into());
-            }
-            if !std::mem::replace(&mut announced, true) {
-                let limit = crate::format::format_duration(timeout);
-                let text = format!("waiting up to {limit} for a newer report: {}", reason.text);
-                let _ = self.progress.send(Reply::Progress { text }).await;
-            }
+        let mut is_announced = false;
+        while let Some(obstacle) = self.find_reported_obstacle(name, to).await? {
+            self.reject_if_overdue(name, to, wait_ms, obstacle, &mut is_announced).await?;
             tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
+        Ok(())
+    }
+
+    /// Has `to` test its routes and names now, and refuses the move if clients would not reach it.
+    /// Without a link to `to`, the move relies on its reports.
+    pub(super) async fn reject_unreachable_target(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+        wait_ms: u64,
+    ) -> Result<(), RequestError> {
+        let mut is_announced = false;
+        while self.current_holder(name).await.is_some_and(|(holder, _)| holder != *to)
+            && let Some(obstacle) = self.check_move_target(name, to, wait_ms).await
+        {
+            self.reject_if_overdue(name, Some(to), wait_ms, obstacle, &mut is_announced).await?;
+            tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn check_move_target(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+        wait_ms: u64,
+    ) -> Option<Finding> {
+        let limit =
+            Duration::from_millis(wait_ms).clamp(MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT);
+        let check = self.shared.member.check_move_target(to.clone(), name.clone());
+        let mut check = pin!(timeout(limit, check));
+        let result = if let Ok(result) = timeout(PROGRESS_MESSAGE_INTERVAL, &mut check).await {
+            result
+        } else {
+            let text = format!("{to} tests its routes and names; clients are still served");
+            let _ = self.progress.send(Reply::Progress { text }).await;
+            check.await
+        };
+        result.unwrap_or_else(|_| {
+            let text = format!("{to} has not confirmed its routes and names in time");
+            Some(Finding::site_fault(text, remedy!("at {to}: {}", Tierce::Status)))
+        })
+    }
+
+    async fn find_reported_obstacle(
+        &self,
+        name: &TicketName,
+        to: Option<&MemberName>,
+    ) -> Result<Option<Finding>, RequestError> {
+        let state = self.capture_snapshot(EligibilityScope::None).await?;
+        let ticket = state.member_state.ticket(name.as_str());
+        reject_stopping_target(ticket, to)?;
+        let obstacle = ticket.and_then(|t| {
+            state.handover_blocker(t, to).or_else(|| state.replication_blocker(t, to?, |_| true))
+        });
+        // Also ask the local cluster directly, because this site's published report may not show a
+        // maintenance that has just started.
+        if obstacle.is_none()
+            && to != Some(&self.shared.member_name)
+            && self.shared.runner.backend().has_running_unmanaged_resource(name.as_str()).await
+        {
+            return Ok(Some(capabilities::unmanaged_resource_finding(&self.shared.member_name)));
+        }
+        Ok(obstacle)
+    }
+
+    /// The fault may have been repaired since its report, so a request first waits briefly for a
+    /// newer one.
+    async fn reject_if_overdue(
+        &self,
+        name: &TicketName,
+        to: Option<&MemberName>,
+        wait_ms: u64,
+        obstacle: Finding,
+        is_announced: &mut bool,
+    ) -> Result<(), RequestError> {
+        let limit = FAULT_WITHDRAWAL_TIMEOUT.min(Duration::from_millis(wait_ms));
+        if self.started_at.elapsed() >= limit {
+            let next = match to {
+                Some(to) => format!("or: {}", Tierce::TicketsMoveForce(&name, &to)),
+                None => format!("or at the holder: {}", Tierce::TicketsRevokeForce(&name)),
+            };
+            let next = remedy!("remove the cause ({}), {next}", obstacle.remedy);
+            return Err(refusal_error(exit_code::NOT_NOW, name, obstacle.text, next));
+        }
+        if !std::mem::replace(is_announced, true) {
+            let limit = crate::format::format_duration(limit);
+            let text = format!("waiting up to {limit} for a newer report: {}", obstacle.text);
+            let _ = self.progress.send(Reply::Progress { text }).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn current_holder(&self, name: &TicketName) -> Option<(MemberName, Term)> {

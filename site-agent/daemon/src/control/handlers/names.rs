@@ -11,7 +11,7 @@ use tierce_remedy::{Diagnose as _, Tierce, remedy};
 use tierce_sys::task::run_blocking;
 use tierce_ticket::ids::{MemberName, TicketName};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::RequestContext;
 use super::data::refusal_error;
@@ -20,17 +20,12 @@ use crate::endpoint_report::may_change_names;
 use crate::snapshot::EligibilityScope;
 
 const STORAGE_TEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// A standby reports a name server's refusal within this time: one interval of its checks, the
-/// retries that outlast their grace, and the publication.
-const TARGET_CHECK_DELAY: Duration = Duration::from_secs(13);
 
 enum StorageVerdict {
     Stored {
         has_secondaries: bool,
     },
     ServerFailure(DnsError),
-    /// The server may refuse all sites or just this one, so only the target's check can tell.
-    Rejected,
     /// The cause may be this site's link or key, which says nothing about the target's update.
     Unknown,
 }
@@ -43,7 +38,6 @@ async fn test_primary(dns: DnsConfig, site: String, deadline: Instant) -> Storag
             has_secondaries: may_have_secondaries(&settings, deadline).await,
         },
         Err(error) if error.failing_server().is_some() => StorageVerdict::ServerFailure(error),
-        Err(DnsError::Refused { .. } | DnsError::NotPermitted { .. }) => StorageVerdict::Rejected,
         Ok(StorageTestOutcome::NoFence) | Err(_) => StorageVerdict::Unknown,
     }
 }
@@ -68,7 +62,7 @@ impl RequestContext<'_> {
             let primaries: JoinSet<_> = dns.split_by_primary().into_iter().map(test).collect();
             tests.spawn(async move { (dns.name, primaries.join_all().await) });
         }
-        let (mut delays_secondaries, mut rejected_name) = (false, None);
+        let mut delays_secondaries = false;
         for (dns_name, verdicts) in tests.join_all().await {
             if verdicts.iter().all(|verdict| matches!(verdict, StorageVerdict::ServerFailure(_)))
                 && let Some(StorageVerdict::ServerFailure(error)) = verdicts.first()
@@ -82,22 +76,8 @@ impl RequestContext<'_> {
             delays_secondaries |= verdicts
                 .iter()
                 .any(|verdict| matches!(verdict, StorageVerdict::Stored { has_secondaries: true }));
-            if verdicts.iter().any(|verdict| matches!(verdict, StorageVerdict::Rejected)) {
-                rejected_name = Some(dns_name);
-            }
         }
-        let notify_at = delays_secondaries.then(|| Instant::now() + NOTIFY_DELAY);
-        if let Some(dns_name) = rejected_name {
-            let text = format!(
-                "a name server has rejected an update of {dns_name}; waiting for the check at \
-                 {to}, while clients are still served"
-            );
-            let _ = self.progress.send(Reply::Progress { text }).await;
-            let limit = Duration::from_millis(wait_ms) / 2;
-            sleep(TARGET_CHECK_DELAY.min(limit)).await;
-            self.reject_blocked_handover(name, Some(to), wait_ms).await?;
-        }
-        Ok(notify_at)
+        Ok(delays_secondaries.then(|| Instant::now() + NOTIFY_DELAY))
     }
 
     pub(super) async fn wait_for_notify_delay(&self, ends_at: Option<Instant>) {

@@ -15,7 +15,7 @@ use tierce_ticket::time::HolderTime;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::state::{CheckKind, CheckOutcome, NameSpec};
+use super::state::{CheckKind, CheckOutcome, NameSpec, Role, TicketNames};
 use super::{DnsNames, LateUpdate, UpdateResult};
 use crate::runner::clock;
 use crate::runner::limits::{
@@ -78,6 +78,20 @@ impl RepairTarget for NameRepairTarget {
     }
 }
 
+impl DnsNames {
+    /// Tests a standby's names at once. Each task ends when the status has its result.
+    pub(in crate::runner) fn spawn_move_tests(&self, ticket_index: usize) -> JoinSet<()> {
+        let table = self.lock();
+        let specs =
+            table.tickets.get(&ticket_index).map_or_default(TicketNames::names_to_test_before_move);
+        let test = |spec| {
+            let (names, kind) = (self.clone(), CheckKind::MoveTest);
+            async move { _ = NameCheck { names, ticket_index, id: 0, kind, spec }.run().await }
+        };
+        specs.into_iter().map(test).collect()
+    }
+}
+
 /// Reads the key file anew, on another thread, because the disk may be busy.
 pub(super) async fn prepare_update(spec: &NameSpec) -> Result<PreparedUpdate, DnsError> {
     let NameSpec { dns, site, .. } = spec.clone();
@@ -90,6 +104,7 @@ pub(super) async fn prepare_update(spec: &NameSpec) -> Result<PreparedUpdate, Dn
 struct NameCheck {
     names: DnsNames,
     ticket_index: usize,
+    /// Unused by a `MoveTest`, which runs beside the name's periodic check.
     id: u64,
     kind: CheckKind,
     spec: NameSpec,
@@ -129,7 +144,7 @@ impl NameCheck {
             }
         }
         let term = match self.kind {
-            CheckKind::Test { tests_write: true } => {
+            CheckKind::Test { tests_write: true } | CheckKind::MoveTest => {
                 return Some(update.test_write(deadline).await);
             }
             CheckKind::Test { tests_write: false } => return Some(Ok(())),
@@ -172,7 +187,10 @@ impl NameCheck {
     fn record(self, result: Option<UpdateResult>, mut outcome: CheckOutcome) -> Option<Repair> {
         let table = &mut *self.names.lock();
         let ticket = table.tickets.get_mut(&self.ticket_index)?;
-        let state = ticket.names.iter_mut().find(|state| state.running_check == Some(self.id))?;
+        let state = ticket.names.iter_mut().find(|state| match self.kind {
+            CheckKind::MoveTest => ticket.role == Role::Standby && state.spec == self.spec,
+            _ => state.running_check == Some(self.id),
+        })?;
         state.running_check = None;
         let result = result?;
         outcome.error = result.as_ref().err().cloned();

@@ -72,6 +72,8 @@ pub(super) enum CheckKind {
     Test {
         tests_write: bool,
     },
+    /// Like `Test`, but a planned move waits for it, so a failure is reported at once.
+    MoveTest,
     FirstWrite(Term),
     /// Reads the records, and writes them if they differ.
     ReadAndRepair(Term),
@@ -212,11 +214,11 @@ impl NameState {
         }
         if outcome.error.is_some() {
             self.write_tested_at = None;
-        } else if kind == (CheckKind::Test { tests_write: true }) {
+        } else if matches!(kind, CheckKind::Test { tests_write: true } | CheckKind::MoveTest) {
             self.write_tested_at = Some(now);
         }
         let is_first_write = matches!(kind, CheckKind::FirstWrite(_));
-        self.errors.record(now, outcome.error, is_first_write);
+        self.errors.record(now, outcome.error, is_first_write || kind == CheckKind::MoveTest);
         self.record_secondaries(now, &outcome.secondaries);
         // A silent server is not burdened by retries, and its return should count at once.
         let is_silent = self.reported_error().is_some_and(DnsError::is_unanswered);
@@ -268,8 +270,6 @@ pub struct DnsStatus {
     pub fault: Option<Fault>,
     /// A problem that may block a planned move, but never a takeover.
     pub finding: Option<Finding>,
-    /// A move would need an update, and no check has succeeded or become a reported error yet.
-    pub is_unchecked: bool,
     /// At a standby, the highest term among the fence records, with the name of its record.
     pub newest_fence: Option<(DnsTerm, String)>,
     /// The names that `ocf:tierce:dns` resources write, each with all of its primaries.
@@ -445,15 +445,23 @@ impl TicketNames {
         })
     }
 
+    /// Returns the names that a move to this site would update, unless their error is known. Of
+    /// those at Route 53, it returns only one, because AWS limits the rate of requests.
+    pub(super) fn names_to_test_before_move(&self) -> Vec<NameSpec> {
+        let needs_test = |state: &&NameState| {
+            let is_resource = matches!(state.spec.writer, NameWriter::Resource { .. });
+            self.role == Role::Standby
+                && state.reported_error().is_none()
+                && (is_resource || self.needs_update_after_move(state))
+        };
+        let names = || self.names.iter().filter(needs_test);
+        let route53 = names().find(|state| state.is_route53());
+        let selected = names().filter(|state| !state.is_route53()).chain(route53);
+        selected.map(|state| state.spec.clone()).collect()
+    }
+
     pub(super) fn status(&self) -> DnsStatus {
-        let is_unchecked = self.names.iter().any(|state| {
-            let mut primaries =
-                self.names.iter().filter(|s| s.spec.dns.is_same_name(&state.spec.dns));
-            let is_needed = matches!(state.spec.writer, NameWriter::Resource { .. })
-                || self.needs_update_after_move(state);
-            is_needed && state.reported_error().is_none() && !primaries.any(|s| s.has_succeeded)
-        });
-        let mut status = DnsStatus { is_unchecked, ..DnsStatus::default() };
+        let mut status = DnsStatus::default();
         match (self.role, self.worst_problem()) {
             (_, None) => {}
             (Role::Holder(term), Some((impact, text, remedy))) => {

@@ -215,10 +215,17 @@ impl SiteBackend for PacemakerBackend {
     }
 
     fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<CorrectiveAction> {
+        if self.is_active_agent()
+            && let Some(reason) = &state.failure_reason
+        {
+            return Some(CorrectiveAction::GiveUp(reason.clone()));
+        }
+        // The node loses its attribute when its controller exits, while the CIB still answers. A
+        // probe would then fail, and that would stop the service even in maintenance.
+        if !state.may_run_locally && !local_node::is_pacemaker_running() {
+            return None;
+        }
         if self.is_active_agent() {
-            if let Some(reason) = &state.failure_reason {
-                return Some(CorrectiveAction::GiveUp(reason.clone()));
-            }
             // A revocation by hand would have left the node attribute.
             if !state.is_granted && !state.may_run_locally {
                 let note = "Pacemaker has lost the ticket, as it does when it restarts on all \

@@ -207,19 +207,19 @@ impl ReconcilerTask {
                 }
                 return;
             }
-            // Updates that are due go before checks that are due.
+            // Updates that are due go before requested checks, and those before other checks.
             let now = Instant::now();
             let queued = std::iter::from_fn(|| check_requests.try_recv().ok());
             for (prefix, waiter) in received_request.take().into_iter().chain(queued) {
                 if let Some(state) = states.get_mut(&prefix) {
                     state.check_waiters.push(waiter);
-                    state.due_at = now;
+                    state.due_at = state.due_at.min(now);
                 }
             }
             self.prefix_count = u32::try_from(states.len()).unwrap_or(u32::MAX);
-            let next = states
-                .iter_mut()
-                .min_by_key(|(_, s)| (s.wake_at().max(now), s.is_sent, s.wake_at()));
+            let next = states.iter_mut().min_by_key(|(_, s)| {
+                (s.wake_at().max(now), s.is_sent, s.check_waiters.is_empty(), s.wake_at())
+            });
             match next {
                 Some((prefix, state)) if state.due_at <= now => {
                     self.update_or_check_prefix(*prefix, state).await;

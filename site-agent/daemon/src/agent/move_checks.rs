@@ -8,8 +8,10 @@ use std::sync::Arc;
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_remedy::remedy;
 use tierce_ticket::ids::TicketName;
+use tokio::time::timeout;
 
 use crate::health::find_endpoint_obstacle;
+use crate::limits::MOVE_CHECK_TIMEOUT;
 use crate::report::{cached_redactor, redact_fault};
 use crate::shared::AgentContext;
 
@@ -19,8 +21,10 @@ pub(super) async fn serve_move_checks(shared: Arc<AgentContext>) {
     while let Some(request) = requests.recv().await {
         let shared = shared.clone();
         tokio::spawn(async move {
-            let obstacle = check_ticket(&shared, &request.ticket).await;
-            shared.member.respond_to_move_check(request, obstacle).await;
+            let check = timeout(MOVE_CHECK_TIMEOUT, check_ticket(&shared, &request.ticket));
+            if let Ok(obstacle) = check.await {
+                shared.member.respond_to_move_check(request, obstacle).await;
+            }
         });
     }
 }

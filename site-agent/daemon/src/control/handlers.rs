@@ -112,7 +112,7 @@ impl Handler for RequestContext<'_> {
                 let notify_at = Box::pin(self.test_name_servers(&ticket, &to, wait_ms)).await?;
                 Box::pin(self.prepare_move(&ticket, &to, wait_ms)).await?;
                 self.wait_for_notify_delay(notify_at).await;
-                Box::pin(self.reject_unreachable_target(&ticket, &to, wait_ms)).await?;
+                Box::pin(self.reject_target_with_broken_endpoints(&ticket, &to, wait_ms)).await?;
                 let success = self.move_ticket(ticket.clone(), to, note, wait_ms).await?;
                 self.wait_for_former_primary(&ticket, wait_ms).await;
                 Ok(success)

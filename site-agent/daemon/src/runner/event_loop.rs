@@ -393,7 +393,7 @@ impl RunnerTask {
                     );
                 }
                 RunnerRequest::CheckEndpoints(name, reply) => {
-                    self.spawn_endpoint_checks(&name, reply);
+                    self.spawn_move_checks(&name, reply);
                 }
                 RunnerRequest::Reconfigure(tickets, timing) => {
                     self.set_timing(now, timing);

@@ -40,18 +40,22 @@ impl RunnerTask {
         self.endpoints.publish_gate_coverage(&self.reconciler, settings);
     }
 
-    /// Drops or completes `reply` when the checks have ended.
-    pub(super) fn spawn_endpoint_checks(&self, ticket: &str, reply: oneshot::Sender<()>) {
+    /// Drops `reply` at once for an unknown ticket. The checks end if the requester gives up.
+    pub(super) fn spawn_move_checks(&self, ticket: &str, mut reply: oneshot::Sender<()>) {
         let Some(&index) = self.index_by_name.get(ticket) else { return };
-        let mut checks = self.dns_names.spawn_move_tests(index);
+        let mut checks = self.dns_names.spawn_move_checks(index);
         let routes = self.tickets[index].settings.routes.iter();
         for check in routes.filter_map(|r| self.endpoints.route_announcers.refresh_route_status(r))
         {
             checks.spawn(check);
         }
         tokio::spawn(async move {
-            checks.join_all().await;
-            let _ = reply.send(());
+            tokio::select! {
+                _ = checks.join_all() => {
+                    let _ = reply.send(());
+                }
+                () = reply.closed() => {}
+            }
         });
     }
 

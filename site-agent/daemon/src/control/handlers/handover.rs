@@ -130,18 +130,23 @@ impl RequestContext<'_> {
 
     /// Has `to` test its routes and names now, and refuses the move if clients would not reach it.
     /// Without a link to `to`, the move relies on its reports.
-    pub(super) async fn reject_unreachable_target(
+    pub(super) async fn reject_target_with_broken_endpoints(
         &self,
         name: &TicketName,
         to: &MemberName,
         wait_ms: u64,
     ) -> Result<(), RequestError> {
-        let mut is_announced = false;
+        let (started_at, mut is_announced) = (Instant::now(), false);
         while self.current_holder(name).await.is_some_and(|(holder, _)| holder != *to)
             && let Some(obstacle) = self.check_move_target(name, to, wait_ms).await
         {
             self.reject_if_overdue(name, Some(to), wait_ms, obstacle, &mut is_announced).await?;
             tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
+        }
+        // The standby's copy may have stalled during a slow check, or a maintenance may have begun.
+        if started_at.elapsed() >= HOUSEKEEPING_INTERVAL {
+            Box::pin(self.prepare_move(name, to, wait_ms)).await?;
+            self.reject_blocked_handover(name, Some(to), wait_ms).await?;
         }
         Ok(())
     }

@@ -80,12 +80,14 @@ impl RepairTarget for NameRepairTarget {
 
 impl DnsNames {
     /// Tests a standby's names at once. Each task ends when the status has its result.
-    pub(in crate::runner) fn spawn_move_tests(&self, ticket_index: usize) -> JoinSet<()> {
+    pub(in crate::runner) fn spawn_move_checks(&self, ticket_index: usize) -> JoinSet<()> {
         let table = self.lock();
-        let specs =
-            table.tickets.get(&ticket_index).map_or_default(TicketNames::names_to_test_before_move);
+        let specs = table
+            .tickets
+            .get(&ticket_index)
+            .map_or_default(TicketNames::names_to_check_before_move);
         let test = |spec| {
-            let (names, kind) = (self.clone(), CheckKind::MoveTest);
+            let (names, kind) = (self.clone(), CheckKind::BeforeMove);
             async move { _ = NameCheck { names, ticket_index, id: 0, kind, spec }.run().await }
         };
         specs.into_iter().map(test).collect()
@@ -104,7 +106,7 @@ pub(super) async fn prepare_update(spec: &NameSpec) -> Result<PreparedUpdate, Dn
 struct NameCheck {
     names: DnsNames,
     ticket_index: usize,
-    /// Unused by a `MoveTest`, which runs beside the name's periodic check.
+    /// Unused by `BeforeMove`, whose result voids the running periodic check.
     id: u64,
     kind: CheckKind,
     spec: NameSpec,
@@ -144,7 +146,7 @@ impl NameCheck {
             }
         }
         let term = match self.kind {
-            CheckKind::Test { tests_write: true } | CheckKind::MoveTest => {
+            CheckKind::Test { tests_write: true } | CheckKind::BeforeMove => {
                 return Some(update.test_write(deadline).await);
             }
             CheckKind::Test { tests_write: false } => return Some(Ok(())),
@@ -188,7 +190,7 @@ impl NameCheck {
         let table = &mut *self.names.lock();
         let ticket = table.tickets.get_mut(&self.ticket_index)?;
         let state = ticket.names.iter_mut().find(|state| match self.kind {
-            CheckKind::MoveTest => ticket.role == Role::Standby && state.spec == self.spec,
+            CheckKind::BeforeMove => ticket.role == Role::Standby && state.spec == self.spec,
             _ => state.running_check == Some(self.id),
         })?;
         state.running_check = None;

@@ -73,7 +73,7 @@ pub(super) enum CheckKind {
         tests_write: bool,
     },
     /// Like `Test`, but a planned move waits for it, so a failure is reported at once.
-    MoveTest,
+    BeforeMove,
     FirstWrite(Term),
     /// Reads the records, and writes them if they differ.
     ReadAndRepair(Term),
@@ -214,11 +214,11 @@ impl NameState {
         }
         if outcome.error.is_some() {
             self.write_tested_at = None;
-        } else if matches!(kind, CheckKind::Test { tests_write: true } | CheckKind::MoveTest) {
+        } else if matches!(kind, CheckKind::Test { tests_write: true } | CheckKind::BeforeMove) {
             self.write_tested_at = Some(now);
         }
         let is_first_write = matches!(kind, CheckKind::FirstWrite(_));
-        self.errors.record(now, outcome.error, is_first_write || kind == CheckKind::MoveTest);
+        self.errors.record(now, outcome.error, is_first_write || kind == CheckKind::BeforeMove);
         self.record_secondaries(now, &outcome.secondaries);
         // A silent server is not burdened by retries, and its return should count at once.
         let is_silent = self.reported_error().is_some_and(DnsError::is_unanswered);
@@ -371,11 +371,14 @@ impl TicketNames {
     }
 
     fn impact(&self, state: &NameState, error: &DnsError) -> Impact {
-        // Resolvers skip a silent server, so one working primary is enough.
+        // Resolvers skip a silent server, so one working primary is enough. No site could update a
+        // stale secondary, so it counts like one in `verify`.
+        let is_dispensable =
+            error.is_unanswered() || matches!(error, DnsError::StaleSecondary { .. });
         let is_working_twin =
             |other: &NameState| other.spec.dns.is_same_name(&state.spec.dns) && other.has_succeeded;
         match (state.spec.writer, state.destination) {
-            _ if error.is_unanswered()
+            _ if is_dispensable
                 && self
                     .names
                     .iter()
@@ -445,16 +448,17 @@ impl TicketNames {
         })
     }
 
-    /// Returns the names that a move to this site would update, unless their error is known. Of
-    /// those at Route 53, it returns only one, because AWS limits the rate of requests.
-    pub(super) fn names_to_test_before_move(&self) -> Vec<NameSpec> {
-        let needs_test = |state: &&NameState| {
+    /// Returns the names that a move to this site would update, except those with a known error
+    /// that does not matter. Of those at Route 53, it returns one, because AWS limits requests.
+    pub(super) fn names_to_check_before_move(&self) -> Vec<NameSpec> {
+        let needs_check = |state: &&NameState| {
+            let impact = state.reported_error().map(|error| self.impact(state, error));
             let is_resource = matches!(state.spec.writer, NameWriter::Resource { .. });
             self.role == Role::Standby
-                && state.reported_error().is_none()
+                && impact != Some(Impact::RedundancyLost)
                 && (is_resource || self.needs_update_after_move(state))
         };
-        let names = || self.names.iter().filter(needs_test);
+        let names = || self.names.iter().filter(needs_check);
         let route53 = names().find(|state| state.is_route53());
         let selected = names().filter(|state| !state.is_route53()).chain(route53);
         selected.map(|state| state.spec.clone()).collect()

@@ -137,7 +137,7 @@ impl RequestContext<'_> {
         wait_ms: u64,
     ) -> Result<(), RequestError> {
         let (started_at, mut is_announced) = (Instant::now(), false);
-        while self.current_holder(name).await.is_some_and(|(holder, _)| holder != *to)
+        while self.needs_move_check(name, to).await
             && let Some(obstacle) = self.check_move_target(name, to, wait_ms).await
         {
             self.reject_if_overdue(name, Some(to), wait_ms, obstacle, &mut is_announced).await?;
@@ -149,6 +149,21 @@ impl RequestContext<'_> {
             self.reject_blocked_handover(name, Some(to), wait_ms).await?;
         }
         Ok(())
+    }
+
+    /// Saves the round trip if neither the holder nor `to` has a route or a name.
+    async fn needs_move_check(&self, name: &TicketName, to: &MemberName) -> bool {
+        let (name, to) = (name.clone(), to.clone());
+        let read = self.shared.member.inspect(move |member, _| {
+            let ticket = member.registry()?.ticket_by_name(&name)?;
+            let from = ticket.holder().filter(|grant| *grant.site != to)?.site;
+            let mut reports = [from, &to].into_iter().filter_map(|s| ticket.endpoint_report(s));
+            let has_route_or_name = reports.any(|report| {
+                report.is_partial || report.endpoints.iter().any(|e| e.service_address().is_none())
+            });
+            Some(has_route_or_name || to == member.settings().name)
+        });
+        read.await.flatten().unwrap_or(false)
     }
 
     async fn check_move_target(

@@ -40,6 +40,8 @@ pub(crate) const DAEMON_NAME: &str = "FRR";
 const IMPORT_CHECK_CACHE_TIME: Duration = Duration::from_secs(30);
 /// Short, because changes of routes wait behind this query.
 const ZEBRA_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
+/// A longer interval would add a noticeable outage to each move.
+const MAX_ADVERTISEMENT_INTERVAL: Duration = Duration::from_secs(1);
 static VTY_FRAMING: Framing = Framing {
     daemon_name: DAEMON_NAME,
     command_terminator: 0,
@@ -485,6 +487,15 @@ impl FrrClient {
                 let neighbours = self.query_bgp_neighbours(prefix, deadline).await?;
                 assessments.extend(neighbours.iter().map(assess_bgp_graceful_restart));
                 assessments.extend(neighbours.iter().map(assess_export_policy));
+                assessments.extend(assess_advertisement_intervals(&neighbours));
+                let summary = self.show_bgp_instance_json("summary", deadline).await?;
+                assessments.extend(show_json::is_update_delay_in_progress(&summary).then(|| {
+                    PreflightAssessment::bad(
+                        PreflightCheck::Delay,
+                        "FRR sends no route during its update-delay",
+                        "wait for its end, or bring its other neighbours up",
+                    )
+                }));
             }
             RoutingProtocol::Ospf => {
                 let redistribution = self.query_redistribution(prefix, deadline).await?;
@@ -572,6 +583,22 @@ fn assess_bgp_graceful_restart(neighbour: &Neighbour) -> PreflightAssessment {
         PreflightCheck::GracefulRestart,
         format!("graceful restart is not requested from {name}"),
     )
+}
+
+/// The grade is bad if no neighbour would get the route in time.
+fn assess_advertisement_intervals(neighbours: &[Neighbour]) -> Option<PreflightAssessment> {
+    let receivers = neighbours.iter().filter(|n| n.is_established && n.is_queried_family_active);
+    let (delayed, prompt): (Vec<_>, Vec<_>) =
+        receivers.partition(|n| n.advertisement_interval > MAX_ADVERTISEMENT_INTERVAL);
+    let Neighbour { name, advertisement_interval, .. } = delayed.first()?;
+    let seconds = advertisement_interval.as_secs();
+    let message = format!("FRR holds a route for {name} back by up to {seconds} s");
+    let remedy = format!("set `neighbor {name} advertisement-interval 0`");
+    Some(if prompt.is_empty() {
+        PreflightAssessment::bad(PreflightCheck::Delay, message, remedy)
+    } else {
+        PreflightAssessment::weak(PreflightCheck::Delay, message, remedy)
+    })
 }
 
 fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {

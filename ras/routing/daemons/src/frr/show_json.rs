@@ -1,5 +1,7 @@
 //! Parses the JSON output of FRR's `show` commands. A value of an unexpected type counts as absent.
 
+use std::time::Duration;
+
 use ipnet::IpNet;
 use serde_json::Value;
 
@@ -17,6 +19,8 @@ pub struct Neighbour {
     /// If true, bgpd sends this neighbour no routes, because RFC 8212 requires an outbound policy
     /// for eBGP.
     pub lacks_outbound_policy: bool,
+    /// bgpd holds each update for this neighbour back by up to this time.
+    pub advertisement_interval: Duration,
 }
 
 /// Expects the output of `show bgp neighbors json`.
@@ -33,6 +37,9 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
             requests_graceful_restart: mode.starts_with("Restart"),
             is_queried_family_active: !family_info.is_null(),
             lacks_outbound_policy: !family_info["outboundEbgpRequiresPolicy"].is_null(),
+            advertisement_interval: Duration::from_millis(
+                neighbour["minBtwnAdvertisementRunsTimerMsecs"].as_u64().unwrap_or(0),
+            ),
         })
     };
     value.as_object().into_iter().flatten().filter_map(parse_entry).collect()
@@ -52,6 +59,12 @@ pub fn parse_advertised_metric(json: &str, prefix: IpNet) -> Option<u32> {
 pub fn parse_local_as(json: &str) -> Option<u64> {
     let value: Value = serde_json::from_str(json).ok()?;
     find_object(&value, &|family| family["as"].is_u64())?["as"].as_u64()
+}
+
+/// Returns true while `update-delay` keeps bgpd from sending. Expects `show bgp summary json`.
+pub(super) fn is_update_delay_in_progress(json: &str) -> bool {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    find_object(&value, &|family| family["updateDelayInProgress"] == true).is_some()
 }
 
 /// Expects the output of `show ip ospf database … json`.

@@ -75,18 +75,20 @@ impl Config {
         old.filter(|(id, ticket)| new.get(id).is_some_and(|other| other != ticket)).collect()
     }
 
-    /// Returns true if both files have the ticket, with at most other addresses, routes and names.
-    pub fn differs_only_in_endpoints(&self, new: &Config, ticket: &str) -> bool {
-        let without_endpoints = |ticket: &TicketConfig| TicketConfig {
+    /// Returns true if both files have the ticket, with at most other endpoints, probes and handlers.
+    pub fn differs_only_in_live_settings(&self, new: &Config, ticket: &str) -> bool {
+        let without_live_settings = |ticket: &TicketConfig| TicketConfig {
             addresses: Vec::new(),
             dns: Vec::new(),
             bgp: None,
             ospf: None,
             routers: Vec::new(),
+            probes: Vec::new(),
+            gates: Vec::new(),
             ..ticket.clone()
         };
         let pair = self.ticket(ticket).zip(new.ticket(ticket));
-        pair.is_some_and(|(old, new)| without_endpoints(old) == without_endpoints(new))
+        pair.is_some_and(|(old, new)| without_live_settings(old) == without_live_settings(new))
     }
 
     /// Adds the addresses and daemon routes that `tickets` have in `old`. Where both have one, that

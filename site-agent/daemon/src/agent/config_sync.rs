@@ -405,10 +405,10 @@ fn describe_ticket_changes(old: &Config, new: &Config, pending: &[String]) -> Ve
     }
     let (applied, changed): (Vec<_>, Vec<_>) = kept
         .into_iter()
-        .partition(|name| old.differs_only_in_endpoints(new, name) && !pending.contains(name));
+        .partition(|name| old.differs_only_in_live_settings(new, name) && !pending.contains(name));
     if !applied.is_empty() {
         let names = applied.join(", ");
-        messages.push(format!("the addresses, routes and names of {names} are in force"));
+        messages.push(format!("the addresses, routes, names and checks of {names} are in force"));
     }
     if !changed.is_empty() {
         messages.push(format!("settings of {} apply at their next start", changed.join(", ")));

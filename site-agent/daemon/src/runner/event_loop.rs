@@ -104,7 +104,7 @@ pub(super) enum TaskResult {
     },
     HandlerFinished {
         ticket_index: usize,
-        check_index: usize,
+        check_id: u64,
         result: Result<String, HandlerError>,
     },
     DnsUpdated {
@@ -581,12 +581,8 @@ impl RunnerTask {
                     self.step_state_machine(now, ticket_index, input);
                 }
             }
-            TaskResult::HandlerFinished { ticket_index, check_index, result: response } => {
-                self.tickets[ticket_index].readiness_checks.record_result(
-                    now,
-                    check_index,
-                    response,
-                );
+            TaskResult::HandlerFinished { ticket_index, check_id, result: response } => {
+                self.tickets[ticket_index].readiness_checks.record_result(now, check_id, response);
                 self.tickets_with_pending_effects.insert(ticket_index);
                 self.report_readiness();
             }

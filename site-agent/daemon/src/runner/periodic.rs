@@ -49,11 +49,7 @@ impl RunnerTask {
             self.tasks.spawn(async move {
                 let _permit = permits.acquire().await;
                 let result = handler::run_handler(check.argv, env, check.timeout).await;
-                TaskResult::HandlerFinished {
-                    ticket_index: index,
-                    check_index: check.index,
-                    result,
-                }
+                TaskResult::HandlerFinished { ticket_index: index, check_id: check.id, result }
             });
         }
         let entry = &mut self.tickets[index];

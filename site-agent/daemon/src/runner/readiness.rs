@@ -5,40 +5,24 @@
 
 use std::time::Duration;
 
-use tierce_config::Span;
+use tierce_config::GateConfig;
 use tierce_ticket::message::TicketReadiness;
 use tierce_ticket::time::HolderTime;
 
 use super::limits::{DEFAULT_HANDLER_INTERVAL, DEFAULT_HANDLER_TIMEOUT};
-use super::settings::TicketSettings;
 use crate::handler::HandlerError;
 
 #[derive(Debug)]
 struct ReadinessCheck {
-    argv: Vec<String>,
-    timeout: Duration,
-    interval: Duration,
+    /// Never reused, so that the result of a replaced handler is ignored.
+    id: u64,
+    config: GateConfig,
     due_at: HolderTime,
     is_running: bool,
+    /// A reload has added the handler to a running service, and it has never passed. It may be
+    /// mistyped, so its failure must not move the service.
+    is_unproven: bool,
     last_result: Result<String, HandlerError>,
-}
-
-impl ReadinessCheck {
-    fn new(
-        argv: &[String],
-        timeout: Option<Span>,
-        interval: Option<Span>,
-        now: HolderTime,
-    ) -> Self {
-        Self {
-            argv: argv.to_vec(),
-            timeout: timeout.map_or(DEFAULT_HANDLER_TIMEOUT, Duration::from),
-            interval: interval.map_or(DEFAULT_HANDLER_INTERVAL, Duration::from),
-            due_at: now,
-            is_running: false,
-            last_result: Err(HandlerError::Pending(handler_name(argv).to_owned())),
-        }
-    }
 }
 
 fn handler_name(argv: &[String]) -> &str {
@@ -48,20 +32,45 @@ fn handler_name(argv: &[String]) -> &str {
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessChecks {
     checks: Vec<ReadinessCheck>,
+    last_id: u64,
 }
 
 pub(crate) struct DueReadinessCheck {
-    pub(crate) index: usize,
+    pub(crate) id: u64,
     pub(crate) argv: Vec<String>,
     pub(crate) timeout: Duration,
 }
 
 impl ReadinessChecks {
-    pub(crate) fn new(settings: &TicketSettings, now: HolderTime) -> Self {
-        let gate = |g: &tierce_config::GateConfig| {
-            ReadinessCheck::new(&g.handler, g.timeout, g.interval, now)
-        };
-        Self { checks: settings.readiness_handlers.iter().map(gate).collect() }
+    pub(crate) fn new(handlers: &[GateConfig], now: HolderTime) -> Self {
+        let mut checks = Self::default();
+        checks.set_handlers(handlers, now, false);
+        checks
+    }
+
+    /// Unchanged handlers keep their results.
+    pub(crate) fn set_handlers(
+        &mut self,
+        handlers: &[GateConfig],
+        now: HolderTime,
+        is_active: bool,
+    ) {
+        let mut old = std::mem::take(&mut self.checks);
+        for config in handlers {
+            if let Some(position) = old.iter().position(|check| check.config == *config) {
+                self.checks.push(old.swap_remove(position));
+                continue;
+            }
+            self.last_id += 1;
+            self.checks.push(ReadinessCheck {
+                id: self.last_id,
+                config: config.clone(),
+                due_at: now,
+                is_running: false,
+                is_unproven: is_active,
+                last_result: Err(HandlerError::Pending(handler_name(&config.handler).to_owned())),
+            });
+        }
     }
 
     /// Returns the earliest due time among the checks that are not running.
@@ -79,14 +88,15 @@ impl ReadinessChecks {
     /// itself.
     pub(crate) fn take_due(&mut self, now: HolderTime) -> Vec<DueReadinessCheck> {
         let mut due_checks = Vec::new();
-        for (index, check) in self.checks.iter_mut().enumerate() {
+        for check in &mut self.checks {
             if !check.is_running && now >= check.due_at {
                 check.is_running = true;
-                check.due_at = now + check.interval;
+                let GateConfig { handler, timeout, interval } = &check.config;
+                check.due_at = now + interval.map_or(DEFAULT_HANDLER_INTERVAL, Duration::from);
                 due_checks.push(DueReadinessCheck {
-                    index,
-                    argv: check.argv.clone(),
-                    timeout: check.timeout,
+                    id: check.id,
+                    argv: handler.clone(),
+                    timeout: timeout.map_or(DEFAULT_HANDLER_TIMEOUT, Duration::from),
                 });
             }
         }
@@ -96,10 +106,11 @@ impl ReadinessChecks {
     pub(crate) fn record_result(
         &mut self,
         now: HolderTime,
-        index: usize,
+        id: u64,
         result: Result<String, HandlerError>,
     ) {
-        if let Some(check) = self.checks.get_mut(index) {
+        if let Some(check) = self.checks.iter_mut().find(|check| check.id == id) {
+            check.is_unproven &= result.is_err();
             check.is_running = false;
             check.due_at = check.due_at.max(now); // missed runs are not made up
             check.last_result = result;
@@ -109,16 +120,20 @@ impl ReadinessChecks {
     /// A handler that has not answered yet has not failed.
     pub(crate) fn failed_handler(&self) -> Option<&str> {
         let has_failed = |check: &&ReadinessCheck| {
-            !matches!(check.last_result, Ok(_) | Err(HandlerError::Pending(_)))
+            !check.is_unproven
+                && !matches!(check.last_result, Ok(_) | Err(HandlerError::Pending(_)))
         };
-        self.checks.iter().find(has_failed).map(|check| handler_name(&check.argv))
+        self.checks.iter().find(has_failed).map(|check| handler_name(&check.config.handler))
     }
 
     /// Reports the first failing handler. `None` means that the ticket is ready.
     pub(crate) fn readiness(&self) -> Option<TicketReadiness> {
         self.checks.iter().find_map(|c| {
-            let reason =
-                format!("handler {}: {}", handler_name(&c.argv), c.last_result.as_ref().err()?);
+            let reason = format!(
+                "handler {}: {}",
+                handler_name(&c.config.handler),
+                c.last_result.as_ref().err()?
+            );
             Some(TicketReadiness { blocked_reason: Some(reason) })
         })
     }
@@ -127,31 +142,41 @@ impl ReadinessChecks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tierce_config::{GateConfig, TicketConfig};
-    use tierce_ticket::timing::Profile;
+    use tierce_config::Span;
 
     fn at_ms(ms: u64) -> HolderTime {
         HolderTime::from_nanos(ms * 1_000_000)
     }
 
-    fn checks_for_handlers(handlers: &[&str]) -> ReadinessChecks {
-        let gates = handlers.iter().map(|h| GateConfig {
-            handler: vec![(*h).to_owned()],
+    fn gates(handlers: &[&str]) -> Vec<GateConfig> {
+        let gate = |handler: &&str| GateConfig {
+            handler: vec![(*handler).to_owned()],
             timeout: None,
             interval: Some(Span(Duration::from_secs(1))),
-        });
-        let text = "name = \"web\"";
-        let mut ticket: TicketConfig = toml::from_str(text).unwrap();
-        ticket.gates = gates.collect();
-        ReadinessChecks::new(
-            &TicketSettings::new(
-                &ticket,
-                &Profile::Lan.timing(),
-                true,
-                &crate::backend::Standalone,
-            ),
-            at_ms(0),
-        )
+        };
+        handlers.iter().map(gate).collect()
+    }
+
+    fn checks_for_handlers(handlers: &[&str]) -> ReadinessChecks {
+        ReadinessChecks::new(&gates(handlers), at_ms(0))
+    }
+
+    #[test]
+    fn reloaded_handler_fails_a_running_service_only_after_it_has_passed() {
+        let failure = || Err(HandlerError::EmptyDir("/bin".into()));
+        let mut checks = checks_for_handlers(&["/bin/old"]);
+        let old = checks.take_due(at_ms(0))[0].id;
+        checks.set_handlers(&gates(&["/bin/new"]), at_ms(1), true);
+        let new = checks.take_due(at_ms(1))[0].id;
+        for (id, result, expected) in [
+            (new, failure(), None),
+            (new, Ok(String::new()), None),
+            (old, failure(), None),
+            (new, failure(), Some("new")),
+        ] {
+            checks.record_result(at_ms(2), id, result);
+            assert_eq!(checks.failed_handler(), expected);
+        }
     }
 
     #[test]
@@ -168,10 +193,10 @@ mod tests {
         assert!(blocked(&c).contains("handler a: a has not answered yet"));
         assert_eq!(c.take_due(at_ms(0)).len(), 2);
         assert_eq!(c.take_due(at_ms(5_000)).len(), 0, "each runs once at a time");
-        c.record_result(at_ms(10), 0, Ok(String::new()));
-        c.record_result(at_ms(10), 1, Err(HandlerError::EmptyDir("/bin/b".into())));
+        c.record_result(at_ms(10), 1, Ok(String::new()));
+        c.record_result(at_ms(10), 2, Err(HandlerError::EmptyDir("/bin/b".into())));
         assert_eq!(blocked(&c), "handler b: /bin/b has no program in it");
-        c.record_result(at_ms(20), 1, Ok(String::new()));
+        c.record_result(at_ms(20), 2, Ok(String::new()));
         assert_eq!(c.readiness(), None);
         assert_eq!(c.poll_deadline(), Some(at_ms(1_000)));
     }

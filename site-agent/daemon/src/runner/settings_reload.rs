@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tierce_config::TicketConfig;
+use tierce_config::{GateConfig, TicketConfig};
 use tierce_enforcement::runner::{Input, TicketStateMachine};
 use tierce_ticket::time::HolderTime;
 
@@ -18,7 +18,7 @@ use super::settings::TicketSettings;
 
 impl RunnerTask {
     /// New tickets are added and probed at once. Existing tickets get their new settings after
-    /// their resources have stopped, unless only their endpoints change.
+    /// their resources have stopped, unless only their endpoints change. Handlers apply at once.
     pub(super) fn load_ticket_settings(&mut self, tickets: &[TicketConfig]) {
         // A data driver looks its ticket up, to find the sites with a copy.
         self.options.config.tickets =
@@ -35,6 +35,7 @@ impl RunnerTask {
             configured_names.insert(settings.name.clone());
             match self.index_by_name.get(&settings.name).copied() {
                 Some(index) => {
+                    self.apply_handlers(now, index, &settings.readiness_handlers);
                     let is_unchanged = settings == self.tickets[index].configured_settings;
                     self.tickets[index].pending_settings = (!is_unchanged).then_some(settings);
                     self.tickets_with_pending_effects.insert(index);
@@ -44,6 +45,7 @@ impl RunnerTask {
         }
         for index in 0..self.tickets.len() {
             if !configured_names.contains(&self.tickets[index].settings.name) {
+                self.apply_handlers(now, index, &[]);
                 let empty = TicketSettings::empty(&self.tickets[index].settings.name);
                 self.tickets[index].pending_settings = Some(empty); // no longer configured
                 self.tickets_with_pending_effects.insert(index);
@@ -59,6 +61,16 @@ impl RunnerTask {
             "the settings have the fingerprint {:016x}",
             self.settings_fingerprint(&configured_names)
         );
+    }
+
+    /// An old handler must not judge a running service, because its program may be deleted next.
+    fn apply_handlers(&mut self, now: HolderTime, index: usize, handlers: &[GateConfig]) {
+        let entry = &mut self.tickets[index];
+        let is_active = entry.state_machine.should_run();
+        entry.readiness_checks.set_handlers(handlers, now, is_active);
+        for settings in [&mut entry.settings, &mut entry.configured_settings] {
+            settings.readiness_handlers = handlers.to_vec();
+        }
     }
 
     /// A hash of all settings with which these tickets would start next.
@@ -82,7 +94,7 @@ impl RunnerTask {
         let grace = self.startup_grace_deadline.max(now);
         self.tickets.push(ManagedTicket {
             state_machine: TicketStateMachine::new(settings.plan.clone(), now, grace),
-            readiness_checks: ReadinessChecks::new(&settings, now),
+            readiness_checks: ReadinessChecks::new(&settings.readiness_handlers, now),
             action_cancel_senders: settings.components.iter().map(|_| None).collect(),
             pending_settings: None,
             endpoint_reload: EndpointReload::Idle,
@@ -121,7 +133,7 @@ impl RunnerTask {
             settings.plan.start_refusal_reason.take().or(start_blocker);
         let entry = &mut self.tickets[index];
         entry.state_machine.replace_plan(settings.plan.clone());
-        entry.readiness_checks = ReadinessChecks::new(&settings, now);
+        entry.readiness_checks.set_handlers(&settings.readiness_handlers, now, false);
         entry.action_cancel_senders = settings.components.iter().map(|_| None).collect();
         let old = std::mem::replace(&mut entry.settings, settings);
         if old.routes != entry.settings.routes {

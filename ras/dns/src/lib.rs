@@ -65,5 +65,7 @@ pub use propagation::{
 };
 pub use route53::https::load_root_certs;
 pub use settings::{NameServer, Primary, Settings, canonical_name};
-pub use storage::{NOTIFY_DELAY, StorageTestOutcome, may_have_secondaries, test_storage};
+pub use storage::{
+    NOTIFY_DELAY, StorageTestOutcome, find_lagging_secondary, may_have_secondaries, test_storage,
+};
 pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

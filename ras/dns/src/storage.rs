@@ -7,21 +7,25 @@
 //!
 //! After this test, BIND notifies its secondaries of the next change only after [`NOTIFY_DELAY`].
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use hickory_proto::rr::RecordType;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::error::{DnsEndpoint, DnsError};
 use crate::fence::{CompareAndSwapOutcome, FenceRecord, Nonce};
+use crate::limits::QUERY_TIMEOUT;
 use crate::message::send_query;
 use crate::pool::TrafficClass;
+use crate::propagation::{ServedRecords, query_served_records};
 use crate::settings::{Primary, Settings};
 use crate::transport::{DnsConnection, ExchangeError};
-use crate::update::ZoneUpdater;
+use crate::update::{ZoneUpdater, query_primary};
 
 /// The default of BIND's `notify-delay`.
 pub const NOTIFY_DELAY: Duration = Duration::from_secs(5);
+const SECONDARY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StorageTestOutcome {
@@ -83,6 +87,30 @@ pub async fn test_storage(
         CompareAndSwapOutcome::RaceLost => Err(DnsError::Contended { attempts: 1 }),
         CompareAndSwapOutcome::ResponseLost => Err(DnsError::OutcomeUnknown { server }),
     }
+}
+
+/// Waits until the servers in `verify_servers` have the primary's fence record. Call it after
+/// [`test_storage`]. Returns one that still lacks it at `deadline`, and so would not follow a move.
+///
+/// A server does not count if it is silent or has other addresses, because a move cannot harm its
+/// clients.
+pub async fn find_lagging_secondary(settings: &Settings, deadline: Instant) -> Option<SocketAddr> {
+    let mut lagging = settings.verify_servers.clone();
+    while !lagging.is_empty() {
+        let query_deadline = Instant::now() + QUERY_TIMEOUT;
+        let primary = query_primary(settings, query_deadline).await.ok()?;
+        for server in std::mem::take(&mut lagging) {
+            let served = query_served_records(server, settings, Instant::now() + QUERY_TIMEOUT);
+            let lags =
+                |s: ServedRecords| s.addresses == primary.addresses && s.fence != primary.fence;
+            lagging.extend(served.await.is_ok_and(lags).then_some(server));
+        }
+        if lagging.is_empty() || Instant::now() >= deadline {
+            break;
+        }
+        sleep(SECONDARY_POLL_INTERVAL).await;
+    }
+    lagging.first().copied()
 }
 
 /// Returns false only at Route 53, or if the zone has one name server and `settings` name no other.

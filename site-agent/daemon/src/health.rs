@@ -108,9 +108,15 @@ pub(crate) fn local_ticket_fault(
 
 /// Returns the reason why clients would not reach this standby after a move, and its remedy. Unlike
 /// [`local_ticket_fault`], this also judges a ticket whose resources are being probed.
-pub(crate) fn find_endpoint_obstacle(status: &LocalTicketStatus) -> Option<(String, Remedy)> {
+pub(crate) fn find_endpoint_obstacle(
+    status: &LocalTicketStatus,
+    missing: MissingPrerequisites,
+) -> Option<(String, Remedy)> {
     if status.is_active() {
         return None;
+    }
+    if let Some(reason) = missing.address_interface_problem.or(missing.resource_problem) {
+        return Some((reason, Tierce::ConfigCheck.into()));
     }
     let route = status.routes.iter().find_map(route_failure_reason);
     if let Some(reason) = route.or_else(|| describe_failed_route_check(status)) {
@@ -202,7 +208,8 @@ pub(crate) struct MissingPrerequisites {
 /// for each unit that two resources share through an alias.
 pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
     let mut messages = Vec::new();
-    for (ticket, m) in find_missing_prerequisites(config, VipManager::open().ok().as_mut()) {
+    let mut links = VipManager::open().ok();
+    for (ticket, m) in find_missing_prerequisites(config, &config.tickets, links.as_mut()) {
         let problems = [m.resource_problem, m.address_interface_problem, m.ospf_interface_problem]
             .into_iter()
             .flatten();
@@ -238,16 +245,17 @@ fn describe_full_runtime_dir(config: &Config) -> Option<String> {
     is_full.then(|| format!("the file system of {} is full", directory.display()))
 }
 
-/// Checks the resource agents and interfaces of all tickets. Blocks on the file system.
+/// Checks the resource agents and interfaces of `tickets`. Blocks on the file system.
 pub(crate) fn find_missing_prerequisites(
     config: &Config,
+    tickets: &[TicketConfig],
     mut links: Option<&mut VipManager>,
 ) -> BTreeMap<String, MissingPrerequisites> {
     let settings = executor_settings(config);
     let mut by_ticket = BTreeMap::new();
     let full_runtime_dir = describe_full_runtime_dir(config);
     let assigned = links.as_mut().and_then(|vip| vip.list_addresses().ok());
-    for ticket in &config.tickets {
+    for ticket in tickets {
         let agent = ticket.resources.iter().find_map(|resource| {
             let program = settings.agent_path(&resource.agent.parse::<AgentName>().ok()?)?;
             (!program.is_file()).then(|| format!("the agent {} is not installed", resource.agent))
@@ -283,7 +291,7 @@ pub(crate) fn find_missing_prerequisites(
             );
         }
     }
-    for (ticket, warning) in route_loss_warnings(&config.tickets, links, assigned) {
+    for (ticket, warning) in route_loss_warnings(tickets, links, assigned) {
         by_ticket.entry(ticket).or_default().route_loss_warning = Some(warning);
     }
     by_ticket

@@ -94,8 +94,8 @@ pub const MAX_START_RETRY_DELAY: Duration = Duration::from_mins(1);
 /// How long a move or a revoke waits for a site to withdraw a reported fault. A repaired standby
 /// needs this time to run one probe at the default interval and to publish the result.
 pub const FAULT_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long a move waits for its target to test the routes and names. A silent name server fails
-/// its test sooner. It leaves no time for a second request to a silent target.
+/// How long a move waits for its target to test its endpoints. A silent name server fails its
+/// test sooner. It leaves no time for a second request to a silent target.
 pub const MOVE_CHECK_TIMEOUT: Duration = FAULT_WITHDRAWAL_TIMEOUT;
 /// Replaces [`MOVE_CHECK_TIMEOUT`] if the client's wait is even shorter than this.
 pub const MIN_MOVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,10 @@ use std::assert_matches;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use tierce_dns::{DnsError, DnsTerm, PreparedUpdate, Severity, preflight, verify_propagation};
+use tierce_dns::{
+    DnsError, DnsTerm, PreparedUpdate, Severity, find_lagging_secondary, preflight, test_storage,
+    verify_propagation,
+};
 use tokio::time::Instant;
 
 use super::servers::{NameServerProcess, ServerKind, ServerOptions, free_socket_addr};
@@ -69,6 +72,23 @@ async fn forwarding_secondary_writes_after_its_zone_transfer() {
     let Some((_primary, secondary)) = start_primary_and_secondary(options).await else { return };
     for term in 1..=3 {
         secondary.signed_update(0, term).apply(test_deadline()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn secondary_lags_after_a_storage_test_only_if_its_transfer_is_broken() {
+    for options in [NOTIFIED, STALE] {
+        let Some((primary, mut secondary)) = start_primary_and_secondary(options).await else {
+            return;
+        };
+        let mut settings = primary.site_settings(0);
+        settings.verify_servers = vec![secondary.addr];
+        primary.signed_update(0, 1).apply(test_deadline()).await.unwrap();
+        secondary.transfer_zone_anew().await;
+        test_storage(&settings, test_deadline()).await.unwrap();
+        let deadline = if options.sends_notify { test_deadline() } else { Instant::now() };
+        let expected = (!options.sends_notify).then_some(secondary.addr);
+        assert_eq!(find_lagging_secondary(&settings, deadline).await, expected);
     }
 }
 

@@ -131,6 +131,15 @@ impl NameServerProcess {
         }
     }
 
+    /// Restarts a BIND secondary without its copy of the zone.
+    pub(crate) async fn transfer_zone_anew(&mut self) {
+        self.kill();
+        for file in ["demo.zone", "demo.zone.jnl"] {
+            let _ = std::fs::remove_file(self.dir.path().join(file));
+        }
+        self.spawn_and_wait().await;
+    }
+
     pub(crate) fn signed_update(&self, site: usize, term: u64) -> FencedUpdate {
         with_tsig_key(unsigned_update(self.addr, site, term), &authorized_tsig_key())
     }

@@ -286,7 +286,8 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
             let config = agent.config();
             let has_addresses = config.tickets.iter().any(|ticket| !ticket.addresses.is_empty());
             let mut links = links.or_else(|| has_addresses.then(VipManager::open)?.ok());
-            let mut missing = health::find_missing_prerequisites(&config, links.as_mut());
+            let mut missing =
+                health::find_missing_prerequisites(&config, &config.tickets, links.as_mut());
             for (name, reason) in conflicts {
                 missing.entry(name).or_default().ledger_conflict = Some(reason);
             }

@@ -1,4 +1,4 @@
-//! Tests this site's routes and names at the request of a planned move.
+//! Tests this site's interfaces, routes and names at the request of a planned move.
 //!
 //! The faults in the ledger can be seconds old, and a new agent withdraws those of its predecessor.
 //! A move that trusted them alone could stop a service in favour of a site that no client reaches.
@@ -6,11 +6,13 @@
 use std::sync::Arc;
 
 use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_gate::vip::VipManager;
 use tierce_remedy::remedy;
+use tierce_sys::task::run_blocking;
 use tierce_ticket::ids::TicketName;
 use tokio::time::timeout;
 
-use crate::health::find_endpoint_obstacle;
+use crate::health::{find_endpoint_obstacle, find_missing_prerequisites};
 use crate::limits::MOVE_CHECK_TIMEOUT;
 use crate::report::{cached_redactor, redact_fault};
 use crate::shared::AgentContext;
@@ -31,8 +33,16 @@ pub(super) async fn serve_move_checks(shared: Arc<AgentContext>) {
 
 async fn check_ticket(shared: &AgentContext, ticket: &TicketName) -> Option<Finding> {
     shared.runner.check_endpoints(ticket.as_str()).await;
+    let (config, name) = (shared.config(), ticket.clone());
+    let missing = run_blocking(move || {
+        let ticket = config.ticket(name.as_str())?;
+        let mut links = if ticket.addresses.is_empty() { None } else { VipManager::open().ok() };
+        find_missing_prerequisites(&config, std::slice::from_ref(ticket), links.as_mut())
+            .remove(name.as_str())
+    });
+    let missing = missing.await.unwrap_or_default();
     let status = shared.runner.ticket_status(ticket.as_str()).await?;
-    let (reason, remedy) = find_endpoint_obstacle(&status)?;
+    let (reason, remedy) = find_endpoint_obstacle(&status, missing)?;
     let site = &shared.member_name;
     let (text, remedy) =
         (format!("{site} could not run it: {reason}"), remedy!("at {site}: {remedy}"));

@@ -271,6 +271,17 @@ impl RequestContext<'_> {
         AgentSnapshot::capture(self.shared, scope).await.ok_or_else(response::member_stopped_error)
     }
 
+    /// Sends `text` to the client if `work` is slow.
+    async fn with_progress<T>(&self, text: String, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        let delay = crate::limits::PROGRESS_MESSAGE_INTERVAL;
+        if let Ok(output) = tokio::time::timeout(delay, &mut work).await {
+            return output;
+        }
+        let _ = self.progress.send(Reply::Progress { text }).await;
+        work.await
+    }
+
     /// Waits briefly for a configured ticket that the ledger still lacks, as in a newly formed
     /// cluster.
     async fn wait_for_ticket_in_ledger(&self, name: TicketName) -> Result<(), RequestError> {

@@ -1,6 +1,5 @@
 //! Handles the requests that change a ticket's holder: grant, move and revoke.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use tierce_api::control::Reply;
@@ -20,7 +19,7 @@ use crate::control::wait::CommandGoal;
 use crate::format::saturating_millis;
 use crate::limits::{
     FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL,
-    MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT, PROGRESS_MESSAGE_INTERVAL,
+    MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -128,7 +127,7 @@ impl RequestContext<'_> {
         Ok(())
     }
 
-    /// Has `to` test its routes and names now, and refuses the move if clients would not reach it.
+    /// Has `to` test its endpoints now, and refuses the move if clients would not reach it.
     /// Without a link to `to`, the move relies on its reports.
     pub(super) async fn reject_target_with_broken_endpoints(
         &self,
@@ -151,17 +150,15 @@ impl RequestContext<'_> {
         Ok(())
     }
 
-    /// Saves the round trip if neither the holder nor `to` has a route or a name.
+    /// Saves the round trip if neither the holder nor `to` has an address, a route or a name.
     async fn needs_move_check(&self, name: &TicketName, to: &MemberName) -> bool {
         let (name, to) = (name.clone(), to.clone());
         let read = self.shared.member.inspect(move |member, _| {
             let ticket = member.registry()?.ticket_by_name(&name)?;
             let from = ticket.holder().filter(|grant| *grant.site != to)?.site;
             let mut reports = [from, &to].into_iter().filter_map(|s| ticket.endpoint_report(s));
-            let has_route_or_name = reports.any(|report| {
-                report.is_partial || report.endpoints.iter().any(|e| e.service_address().is_none())
-            });
-            Some(has_route_or_name || to == member.settings().name)
+            let has_endpoints = reports.any(|r| r.is_partial || !r.endpoints.is_empty());
+            Some(has_endpoints || to == member.settings().name)
         });
         read.await.flatten().unwrap_or(false)
     }
@@ -175,16 +172,10 @@ impl RequestContext<'_> {
         let limit =
             Duration::from_millis(wait_ms).clamp(MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT);
         let check = self.shared.member.check_move_target(to.clone(), name.clone());
-        let mut check = pin!(timeout(limit, check));
-        let result = if let Ok(result) = timeout(PROGRESS_MESSAGE_INTERVAL, &mut check).await {
-            result
-        } else {
-            let text = format!("{to} tests its routes and names; clients are still served");
-            let _ = self.progress.send(Reply::Progress { text }).await;
-            check.await
-        };
+        let text = format!("{to} tests its addresses, routes and names; clients are still served");
+        let result = self.with_progress(text, timeout(limit, check)).await;
         result.unwrap_or_else(|_| {
-            let text = format!("{to} has not confirmed its routes and names in time");
+            let text = format!("{to} has not confirmed that clients would reach it");
             Some(Finding::site_fault(text, remedy!("at {to}: {}", Tierce::Status)))
         })
     }

@@ -1,12 +1,16 @@
-//! Proves before a planned move that the name servers still store updates.
+//! Proves before a planned move that the name servers still store and pass on updates.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tierce_api::control::Reply;
 use tierce_api::finding::Cause;
 use tierce_config::DnsConfig;
-use tierce_dns::{DnsError, NOTIFY_DELAY, StorageTestOutcome, may_have_secondaries, test_storage};
+use tierce_dns::{
+    DnsError, NOTIFY_DELAY, StorageTestOutcome, find_lagging_secondary, may_have_secondaries,
+    test_storage,
+};
 use tierce_remedy::{Diagnose as _, Tierce, remedy};
 use tierce_sys::task::run_blocking;
 use tierce_ticket::ids::{MemberName, TicketName};
@@ -20,11 +24,15 @@ use crate::endpoint_report::may_change_names;
 use crate::snapshot::EligibilityScope;
 
 const STORAGE_TEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// An earlier update can delay the test's notification, and the zone transfer takes time too.
+const ZONE_TRANSFER_TIMEOUT: Duration = NOTIFY_DELAY.saturating_add(Duration::from_secs(3));
 
 enum StorageVerdict {
     Stored {
-        has_secondaries: bool,
+        /// The time from which the zone's secondaries would follow a change at once.
+        notify_at: Option<Instant>,
     },
+    LaggingSecondary(SocketAddr),
     ServerFailure(DnsError),
     /// The cause may be this site's link or key, which says nothing about the target's update.
     Unknown,
@@ -34,17 +42,28 @@ async fn test_primary(dns: DnsConfig, site: String, deadline: Instant) -> Storag
     let load = timeout_at(deadline, run_blocking(move || dns.load_update_settings(&site)));
     let Ok(Ok(settings)) = load.await else { return StorageVerdict::Unknown };
     match test_storage(&settings, deadline).await {
-        Ok(StorageTestOutcome::Stored) => StorageVerdict::Stored {
-            has_secondaries: may_have_secondaries(&settings, deadline).await,
-        },
+        Ok(StorageTestOutcome::Stored) if !may_have_secondaries(&settings, deadline).await => {
+            StorageVerdict::Stored { notify_at: None }
+        }
+        // Nothing shows when the test's own notification has left, so assume its longest delay.
+        Ok(StorageTestOutcome::Stored) if settings.verify_servers.is_empty() => {
+            StorageVerdict::Stored { notify_at: Some(Instant::now() + 2 * NOTIFY_DELAY) }
+        }
+        Ok(StorageTestOutcome::Stored) => {
+            match find_lagging_secondary(&settings, Instant::now() + ZONE_TRANSFER_TIMEOUT).await {
+                Some(server) => StorageVerdict::LaggingSecondary(server),
+                None => StorageVerdict::Stored { notify_at: Some(Instant::now() + NOTIFY_DELAY) },
+            }
+        }
         Err(error) if error.failing_server().is_some() => StorageVerdict::ServerFailure(error),
         Ok(StorageTestOutcome::NoFence) | Err(_) => StorageVerdict::Unknown,
     }
 }
 
 impl RequestContext<'_> {
-    /// Refuses a move to `to` if all primaries of a zone fail to store an update, since the service
-    /// would stop in vain. Returns the time from which their secondaries would follow at once.
+    /// Refuses a move to `to` if all primaries of a zone fail to store an update, or if a secondary
+    /// does not get it, since the service would stop in vain. Returns the time from which the
+    /// secondaries would follow at once.
     pub(super) async fn test_name_servers(
         &self,
         name: &TicketName,
@@ -52,7 +71,9 @@ impl RequestContext<'_> {
         wait_ms: u64,
     ) -> Result<Option<Instant>, RequestError> {
         let config = self.shared.config();
-        if Duration::from_millis(wait_ms) <= STORAGE_TEST_TIMEOUT + NOTIFY_DELAY {
+        if Duration::from_millis(wait_ms)
+            <= STORAGE_TEST_TIMEOUT + ZONE_TRANSFER_TIMEOUT + NOTIFY_DELAY
+        {
             return Ok(None);
         }
         let names = self.select_test_names(name, to).await?;
@@ -62,22 +83,34 @@ impl RequestContext<'_> {
             let primaries: JoinSet<_> = dns.split_by_primary().into_iter().map(test).collect();
             tests.spawn(async move { (dns.name, primaries.join_all().await) });
         }
-        let mut delays_secondaries = false;
-        for (dns_name, verdicts) in tests.join_all().await {
-            if verdicts.iter().all(|verdict| matches!(verdict, StorageVerdict::ServerFailure(_)))
-                && let Some(StorageVerdict::ServerFailure(error)) = verdicts.first()
-            {
-                let cause = error.diagnose().cause;
+        let text = "testing the name servers; clients are still served".to_owned();
+        let mut latest_notify_at = None;
+        for (dns_name, verdicts) in self.with_progress(text, tests.join_all()).await {
+            let refuse = |cause: String, repair: &str| {
                 let message = format!("{dns_name} would not follow a move: {cause}");
-                let next =
-                    remedy!("repair the name server, or: {}", Tierce::TicketsMoveForce(&name, &to));
-                return Err(refusal_error(exit_code::NOT_NOW, name, message, next));
+                let next = remedy!("{repair}, or: {}", Tierce::TicketsMoveForce(&name, &to));
+                Err(refusal_error(exit_code::NOT_NOW, name, message, next))
+            };
+            let have_all_failed =
+                verdicts.iter().all(|verdict| matches!(verdict, StorageVerdict::ServerFailure(_)));
+            for verdict in verdicts {
+                match verdict {
+                    StorageVerdict::ServerFailure(error) if have_all_failed => {
+                        return refuse(error.diagnose().cause, "repair the name server");
+                    }
+                    StorageVerdict::LaggingSecondary(server) => {
+                        let cause =
+                            format!("the secondary {server} has not received a test update");
+                        return refuse(cause, "compare its serial and repair its zone transfer");
+                    }
+                    StorageVerdict::Stored { notify_at } => {
+                        latest_notify_at = latest_notify_at.max(notify_at);
+                    }
+                    StorageVerdict::ServerFailure(_) | StorageVerdict::Unknown => {}
+                }
             }
-            delays_secondaries |= verdicts
-                .iter()
-                .any(|verdict| matches!(verdict, StorageVerdict::Stored { has_secondaries: true }));
         }
-        Ok(delays_secondaries.then(|| Instant::now() + NOTIFY_DELAY))
+        Ok(latest_notify_at)
     }
 
     pub(super) async fn wait_for_notify_delay(&self, ends_at: Option<Instant>) {

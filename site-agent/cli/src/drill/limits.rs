@@ -35,6 +35,8 @@ pub(super) const OUTAGE_BUDGET_MARGIN: Duration = Duration::from_secs(5);
 /// not cause an abort.
 pub(super) const CLUSTER_FAULT_ABORT_DELAY: Duration = Duration::from_secs(4);
 pub(super) const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// An aborted move may still reach the ledger within this time.
+pub(super) const MOVE_SUBMISSION_GRACE: Duration = Duration::from_secs(1);
 pub(super) const ROLLBACK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the drill waits for a site to report the service as running. The report lags a little
 /// behind the actual start.

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep};
 
 use super::limits::{
     ABORT_CHECK_INTERVAL, CLUSTER_FAULT_ABORT_DELAY, DAEMON_REPLY_GRACE,
-    LINEARIZABLE_QUERY_TIMEOUT, POST_MOVE_WATCH_TIME, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL,
-    SERVICE_SEEN_RUNNING_TIMEOUT,
+    LINEARIZABLE_QUERY_TIMEOUT, MOVE_SUBMISSION_GRACE, POST_MOVE_WATCH_TIME, QUERY_TIMEOUT,
+    ROLLBACK_POLL_INTERVAL, SERVICE_SEEN_RUNNING_TIMEOUT,
 };
 use super::preflight::PreflightContext;
 use super::rollback::{Rollback, RollbackOutcome, read_ticket_linearizable};
@@ -313,7 +313,10 @@ impl<'a> Switchover<'a> {
     ) {
         let mut signals = self.signals.clone();
         let deadline = Instant::now() + LINEARIZABLE_QUERY_TIMEOUT;
-        while !move_task.is_finished() && Instant::now() < deadline {
+        // The end of the connection ends a move that still runs its tests, so the service stays.
+        move_task.abort();
+        let settled_at = Instant::now() + MOVE_SUBMISSION_GRACE;
+        while Instant::now() < deadline {
             match read_ticket_linearizable(&self.local_member_socket, name).await {
                 Ok(t) if t.state == TicketState::Handover => {
                     let (name, note) = (name.to_owned(), self.ticket_history_note.clone());
@@ -323,12 +326,16 @@ impl<'a> Switchover<'a> {
                         LINEARIZABLE_QUERY_TIMEOUT,
                     )
                     .await;
-                    let text = match response {
+                    let text = match &response {
                         Ok(_) => "the handover was cancelled".to_owned(),
                         Err(e) => format!("cannot cancel the handover: {e}"),
                     };
                     self.timeline.log(EventCategory::Drill, text);
+                    if response.is_ok() {
+                        break;
+                    }
                 }
+                Ok(_) if Instant::now() >= settled_at => break,
                 Ok(t) if t.site.as_deref() != Some(from) => break, // The move was committed.
                 _ => {}
             }
@@ -337,7 +344,6 @@ impl<'a> Switchover<'a> {
                 _ = wait_for_signal(&mut signals) => break,
             }
         }
-        move_task.abort();
     }
 
     /// Waits until the service is seen running at `to`. A timeout does not abort the drill, but is

@@ -96,13 +96,17 @@ pub async fn test_storage(
 /// clients.
 pub async fn find_lagging_secondary(settings: &Settings, deadline: Instant) -> Option<SocketAddr> {
     let mut lagging = settings.verify_servers.clone();
+    let mut primary: Option<ServedRecords> = None;
     while !lagging.is_empty() {
-        let query_deadline = Instant::now() + QUERY_TIMEOUT;
-        let primary = query_primary(settings, query_deadline).await.ok()?;
+        if let Ok(current) = query_primary(settings, Instant::now() + QUERY_TIMEOUT).await {
+            primary = Some(current);
+        }
         for server in std::mem::take(&mut lagging) {
             let served = query_served_records(server, settings, Instant::now() + QUERY_TIMEOUT);
-            let lags =
-                |s: ServedRecords| s.addresses == primary.addresses && s.fence != primary.fence;
+            let lags = |served: ServedRecords| {
+                let primary = primary.as_ref();
+                primary.is_none_or(|p| served.addresses == p.addresses && served.fence != p.fence)
+            };
             lagging.extend(served.await.is_ok_and(lags).then_some(server));
         }
         if lagging.is_empty() || Instant::now() >= deadline {
@@ -110,7 +114,7 @@ pub async fn find_lagging_secondary(settings: &Settings, deadline: Instant) -> O
         }
         sleep(SECONDARY_POLL_INTERVAL).await;
     }
-    lagging.first().copied()
+    primary.and(lagging.first().copied())
 }
 
 /// Returns false only at Route 53, or if the zone has one name server and `settings` name no other.

@@ -24,6 +24,7 @@ use tierce_ticket::report::Fault;
 use crate::capabilities::missing_resource_reason;
 use crate::duplicates::describe_duplicated_units;
 use crate::format::format_duration;
+use crate::routes::describe_slow_announcement;
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 
 pub(crate) fn local_ticket_fault(
@@ -106,7 +107,7 @@ pub(crate) fn local_ticket_fault(
     Some(Fault::new(term, cause, reason))
 }
 
-/// Returns the reason why clients would not reach this standby after a move, and its remedy. Unlike
+/// Returns the reason why this standby would not serve clients after a move, and its remedy. Unlike
 /// [`local_ticket_fault`], this also judges a ticket whose resources are being probed.
 pub(crate) fn find_endpoint_obstacle(
     status: &LocalTicketStatus,
@@ -118,7 +119,9 @@ pub(crate) fn find_endpoint_obstacle(
     if let Some(reason) = missing.address_interface_problem.or(missing.resource_problem) {
         return Some((reason, Tierce::ConfigCheck.into()));
     }
-    let route = status.routes.iter().find_map(route_failure_reason);
+    let describe =
+        |route| route_failure_reason(route).or_else(|| describe_slow_announcement(route));
+    let route = status.routes.iter().find_map(describe);
     if let Some(reason) = route.or_else(|| describe_failed_route_check(status)) {
         return Some((reason, Tierce::RouteTest.into()));
     }

@@ -137,8 +137,10 @@ pub enum PreflightCheck {
     ExportPolicy,
     /// The outbound filter passes the term on as the route's metric.
     Metric,
-    /// No timer of the daemon holds an announcement back.
-    Delay,
+    /// The daemon has ended the phase after its start in which it sends nothing.
+    UpdateDelay,
+    /// No timer of a session holds an announcement back.
+    AdvertisementInterval,
     /// The daemon will send the prefix only if an address with its prefix length appears. The grade
     /// is `Good`, because only the caller knows which addresses it will add.
     NeedsConnectedRoute,

@@ -408,7 +408,9 @@ fn describe_ticket_changes(old: &Config, new: &Config, pending: &[String]) -> Ve
         .partition(|name| old.differs_only_in_live_settings(new, name) && !pending.contains(name));
     if !applied.is_empty() {
         let names = applied.join(", ");
-        messages.push(format!("the addresses, routes, names and checks of {names} are in force"));
+        messages.push(format!(
+            "the addresses, routes, names, probes and handlers of {names} are in force"
+        ));
     }
     if !changed.is_empty() {
         messages.push(format!("settings of {} apply at their next start", changed.join(", ")));

@@ -16,10 +16,12 @@ use tierce_routing::{
     Diagnostic, DiagnosticSubject, Peer, PreflightGrade, RouteDrift, RouteStatus, SessionState,
     preflight,
 };
+use tierce_routing_daemons::PreflightCheck;
 use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
 
 const BFD_CHECK_NAME: &str = "BFD";
+const TIMER_CHECK_NAME: &str = "timers";
 
 fn describe_speaker(route: &RouteConfig) -> String {
     match route {
@@ -47,6 +49,7 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         DiagnosticSubject::Backend => "speaker",
         DiagnosticSubject::Peer(peer) => peer,
         DiagnosticSubject::Bfd => BFD_CHECK_NAME,
+        DiagnosticSubject::Daemon(PreflightCheck::AdvertisementInterval) => TIMER_CHECK_NAME,
         DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) | DiagnosticSubject::Query => {
             "routing daemon"
         }
@@ -68,6 +71,13 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         PreflightGrade::Weak => Check::new(name, CheckOutcome::Weak(path_lost_finding(text))),
         PreflightGrade::Bad => Check::new(name, CheckOutcome::Bad(path_lost_finding(text))),
     }
+}
+
+/// Describes a timer that would delay the route at all routers. That refuses a planned move, but no
+/// handover from a site that cannot serve.
+pub(crate) fn describe_slow_announcement(route: &RouteView) -> Option<String> {
+    let mut checks = route.checks.iter().filter(|check| check.name == TIMER_CHECK_NAME);
+    checks.find_map(Check::failure).map(|finding| finding.text.clone())
 }
 
 /// Returns one warning for each router whose BFD stays down. That is no fault, because the routes

@@ -344,6 +344,9 @@ impl RunnerTask {
             self.site_monitor.findings(self.tickets.iter().map(|entry| &entry.settings));
         all_findings.extend(self.removed_resource_findings());
         all_findings.extend(self.tickets.iter().filter_map(ManagedTicket::endpoint_reload_finding));
+        all_findings.extend(self.tickets.iter().filter_map(|entry| {
+            entry.readiness_checks.unproven_handler_finding(&entry.settings.name)
+        }));
         self.add_uncontained_findings(&mut all_findings);
         all_findings.extend(self.dns_names.findings());
         all_findings.extend(self.reconciler.failed_repair_findings().cloned());

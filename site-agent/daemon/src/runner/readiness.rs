@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
+use tierce_api::finding::Finding;
 use tierce_config::GateConfig;
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::message::TicketReadiness;
 use tierce_ticket::time::HolderTime;
 
@@ -48,7 +50,7 @@ impl ReadinessChecks {
         checks
     }
 
-    /// Unchanged handlers keep their results.
+    /// A handler with an unchanged command keeps its result.
     pub(crate) fn set_handlers(
         &mut self,
         handlers: &[GateConfig],
@@ -57,8 +59,12 @@ impl ReadinessChecks {
     ) {
         let mut old = std::mem::take(&mut self.checks);
         for config in handlers {
-            if let Some(position) = old.iter().position(|check| check.config == *config) {
-                self.checks.push(old.swap_remove(position));
+            if let Some(position) =
+                old.iter().position(|check| check.config.handler == config.handler)
+            {
+                let check = old.swap_remove(position);
+                let due_at = if check.config == *config { check.due_at } else { now };
+                self.checks.push(ReadinessCheck { config: config.clone(), due_at, ..check });
                 continue;
             }
             self.last_id += 1;
@@ -117,13 +123,22 @@ impl ReadinessChecks {
         }
     }
 
-    /// A handler that has not answered yet has not failed.
     pub(crate) fn failed_handler(&self) -> Option<&str> {
-        let has_failed = |check: &&ReadinessCheck| {
-            !check.is_unproven
-                && !matches!(check.last_result, Ok(_) | Err(HandlerError::Pending(_)))
-        };
-        self.checks.iter().find(has_failed).map(|check| handler_name(&check.config.handler))
+        self.failed_checks().find(|c| !c.is_unproven).map(|c| handler_name(&c.config.handler))
+    }
+
+    /// Reports a failure that `failed_handler` leaves out.
+    pub(crate) fn unproven_handler_finding(&self, ticket: &str) -> Option<Finding> {
+        let name = handler_name(&self.failed_checks().find(|c| c.is_unproven)?.config.handler);
+        let text = format!("the new gate handler {name} of {ticket} has never passed");
+        let next = remedy!("repair it, or correct the file and then: {}", Tierce::ConfigReload);
+        Some(Finding::site_fault(text, next))
+    }
+
+    /// A handler that has not answered yet has not failed.
+    fn failed_checks(&self) -> impl Iterator<Item = &ReadinessCheck> {
+        let checks = self.checks.iter();
+        checks.filter(|check| !matches!(check.last_result, Ok(_) | Err(HandlerError::Pending(_))))
     }
 
     /// Reports the first failing handler. `None` means that the ticket is ready.

@@ -491,7 +491,7 @@ impl FrrClient {
                 let summary = self.show_bgp_instance_json("summary", deadline).await?;
                 assessments.extend(show_json::is_update_delay_in_progress(&summary).then(|| {
                     PreflightAssessment::bad(
-                        PreflightCheck::Delay,
+                        PreflightCheck::UpdateDelay,
                         "FRR sends no route during its update-delay",
                         "wait for its end, or bring its other neighbours up",
                     )
@@ -595,9 +595,9 @@ fn assess_advertisement_intervals(neighbours: &[Neighbour]) -> Option<PreflightA
     let message = format!("FRR holds a route for {name} back by up to {seconds} s");
     let remedy = format!("set `neighbor {name} advertisement-interval 0`");
     Some(if prompt.is_empty() {
-        PreflightAssessment::bad(PreflightCheck::Delay, message, remedy)
+        PreflightAssessment::bad(PreflightCheck::AdvertisementInterval, message, remedy)
     } else {
-        PreflightAssessment::weak(PreflightCheck::Delay, message, remedy)
+        PreflightAssessment::weak(PreflightCheck::AdvertisementInterval, message, remedy)
     })
 }
 

@@ -23,6 +23,23 @@ use crate::limits::{
 };
 use crate::snapshot::EligibilityScope;
 
+/// A request's wait for an obstacle to end.
+struct ObstacleWait {
+    started_at: Instant,
+    limit: Duration,
+    is_announced: bool,
+}
+
+impl ObstacleWait {
+    fn new(started_at: Instant, client_timeout: Duration) -> Self {
+        Self {
+            started_at,
+            limit: FAULT_WITHDRAWAL_TIMEOUT.min(client_timeout),
+            is_announced: false,
+        }
+    }
+}
+
 /// A holder that is giving the ticket up would release it after the command had succeeded.
 fn reject_stopping_target(
     ticket: Option<&Ticket>,
@@ -119,9 +136,9 @@ impl RequestContext<'_> {
         to: Option<&MemberName>,
         wait_ms: u64,
     ) -> Result<(), RequestError> {
-        let mut is_announced = false;
+        let mut wait = ObstacleWait::new(self.started_at, Duration::from_millis(wait_ms));
         while let Some(obstacle) = self.find_reported_obstacle(name, to).await? {
-            self.reject_if_overdue(name, to, wait_ms, obstacle, &mut is_announced).await?;
+            self.reject_if_overdue(name, to, obstacle, &mut wait).await?;
             tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
         Ok(())
@@ -135,15 +152,16 @@ impl RequestContext<'_> {
         to: &MemberName,
         wait_ms: u64,
     ) -> Result<(), RequestError> {
-        let (started_at, mut is_announced) = (Instant::now(), false);
+        let remaining = Duration::from_millis(wait_ms).saturating_sub(self.started_at.elapsed());
+        let mut wait = ObstacleWait::new(Instant::now(), remaining);
         while self.needs_move_check(name, to).await
             && let Some(obstacle) = self.check_move_target(name, to, wait_ms).await
         {
-            self.reject_if_overdue(name, Some(to), wait_ms, obstacle, &mut is_announced).await?;
+            self.reject_if_overdue(name, Some(to), obstacle, &mut wait).await?;
             tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
         }
         // The standby's copy may have stalled during a slow check, or a maintenance may have begun.
-        if started_at.elapsed() >= HOUSEKEEPING_INTERVAL {
+        if wait.started_at.elapsed() >= HOUSEKEEPING_INTERVAL {
             Box::pin(self.prepare_move(name, to, wait_ms)).await?;
             self.reject_blocked_handover(name, Some(to), wait_ms).await?;
         }
@@ -172,7 +190,7 @@ impl RequestContext<'_> {
         let limit =
             Duration::from_millis(wait_ms).clamp(MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT);
         let check = self.shared.member.check_move_target(to.clone(), name.clone());
-        let text = format!("{to} tests its addresses, routes and names; clients are still served");
+        let text = format!("{to} tests its interfaces, routes and names; clients are still served");
         let result = self.with_progress(text, timeout(limit, check)).await;
         result.unwrap_or_else(|_| {
             let text = format!("{to} has not confirmed that clients would reach it");
@@ -208,12 +226,10 @@ impl RequestContext<'_> {
         &self,
         name: &TicketName,
         to: Option<&MemberName>,
-        wait_ms: u64,
         obstacle: Finding,
-        is_announced: &mut bool,
+        wait: &mut ObstacleWait,
     ) -> Result<(), RequestError> {
-        let limit = FAULT_WITHDRAWAL_TIMEOUT.min(Duration::from_millis(wait_ms));
-        if self.started_at.elapsed() >= limit {
+        if wait.started_at.elapsed() >= wait.limit {
             let next = match to {
                 Some(to) => format!("or: {}", Tierce::TicketsMoveForce(&name, &to)),
                 None => format!("or at the holder: {}", Tierce::TicketsRevokeForce(&name)),
@@ -221,8 +237,8 @@ impl RequestContext<'_> {
             let next = remedy!("remove the cause ({}), {next}", obstacle.remedy);
             return Err(refusal_error(exit_code::NOT_NOW, name, obstacle.text, next));
         }
-        if !std::mem::replace(is_announced, true) {
-            let limit = crate::format::format_duration(limit);
+        if !std::mem::replace(&mut wait.is_announced, true) {
+            let limit = crate::format::format_duration(wait.limit);
             let text = format!("waiting up to {limit} for a newer report: {}", obstacle.text);
             let _ = self.progress.send(Reply::Progress { text }).await;
         }

@@ -38,7 +38,13 @@ enum StorageVerdict {
     Unknown,
 }
 
-async fn test_primary(dns: DnsConfig, site: String, deadline: Instant) -> StorageVerdict {
+/// `has_verify` refers to the name, because only its first primary keeps that list.
+async fn test_primary(
+    dns: DnsConfig,
+    site: String,
+    has_verify: bool,
+    deadline: Instant,
+) -> StorageVerdict {
     let load = timeout_at(deadline, run_blocking(move || dns.load_update_settings(&site)));
     let Ok(Ok(settings)) = load.await else { return StorageVerdict::Unknown };
     match test_storage(&settings, deadline).await {
@@ -46,7 +52,7 @@ async fn test_primary(dns: DnsConfig, site: String, deadline: Instant) -> Storag
             StorageVerdict::Stored { notify_at: None }
         }
         // Nothing shows when the test's own notification has left, so assume its longest delay.
-        Ok(StorageTestOutcome::Stored) if settings.verify_servers.is_empty() => {
+        Ok(StorageTestOutcome::Stored) if !has_verify => {
             StorageVerdict::Stored { notify_at: Some(Instant::now() + 2 * NOTIFY_DELAY) }
         }
         Ok(StorageTestOutcome::Stored) => {
@@ -79,7 +85,8 @@ impl RequestContext<'_> {
         let names = self.select_test_names(name, to).await?;
         let (deadline, mut tests) = (Instant::now() + STORAGE_TEST_TIMEOUT, JoinSet::new());
         for dns in names {
-            let test = |primary| test_primary(primary, config.site.clone(), deadline);
+            let has_verify = !dns.verify.is_empty();
+            let test = |primary| test_primary(primary, config.site.clone(), has_verify, deadline);
             let primaries: JoinSet<_> = dns.split_by_primary().into_iter().map(test).collect();
             tests.spawn(async move { (dns.name, primaries.join_all().await) });
         }
@@ -101,7 +108,10 @@ impl RequestContext<'_> {
                     StorageVerdict::LaggingSecondary(server) => {
                         let cause =
                             format!("the secondary {server} has not received a test update");
-                        return refuse(cause, "compare its serial and repair its zone transfer");
+                        return refuse(
+                            cause,
+                            "check its serial, its notifications and its zone transfer",
+                        );
                     }
                     StorageVerdict::Stored { notify_at } => {
                         latest_notify_at = latest_notify_at.max(notify_at);

@@ -139,8 +139,8 @@ pub enum PreflightCheck {
     Metric,
     /// The daemon has ended the phase after its start in which it sends nothing.
     UpdateDelay,
-    /// No timer of a session holds an announcement back.
-    AdvertisementInterval,
+    /// Neither a timer nor a busy helper of the daemon holds an announcement back.
+    AnnouncementDelay,
     /// The daemon will send the prefix only if an address with its prefix length appears. The grade
     /// is `Good`, because only the caller knows which addresses it will add.
     NeedsConnectedRoute,

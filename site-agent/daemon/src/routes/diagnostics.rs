@@ -21,7 +21,7 @@ use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
 
 const BFD_CHECK_NAME: &str = "BFD";
-const TIMER_CHECK_NAME: &str = "timers";
+const DELAY_CHECK_NAME: &str = "delay";
 
 fn describe_speaker(route: &RouteConfig) -> String {
     match route {
@@ -49,7 +49,7 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         DiagnosticSubject::Backend => "speaker",
         DiagnosticSubject::Peer(peer) => peer,
         DiagnosticSubject::Bfd => BFD_CHECK_NAME,
-        DiagnosticSubject::Daemon(PreflightCheck::AdvertisementInterval) => TIMER_CHECK_NAME,
+        DiagnosticSubject::Daemon(PreflightCheck::AnnouncementDelay) => DELAY_CHECK_NAME,
         DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) | DiagnosticSubject::Query => {
             "routing daemon"
         }
@@ -73,10 +73,10 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
     }
 }
 
-/// Describes a timer that would delay the route at all routers. That refuses a planned move, but no
+/// Describes what would delay the route at all routers. That refuses a planned move, but no
 /// handover from a site that cannot serve.
 pub(crate) fn describe_slow_announcement(route: &RouteView) -> Option<String> {
-    let mut checks = route.checks.iter().filter(|check| check.name == TIMER_CHECK_NAME);
+    let mut checks = route.checks.iter().filter(|check| check.name == DELAY_CHECK_NAME);
     checks.find_map(Check::failure).map(|finding| finding.text.clone())
 }
 

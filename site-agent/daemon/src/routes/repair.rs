@@ -172,7 +172,7 @@ impl RouteAnnouncers {
 /// route are faults of its ticket. `all` holds all diagnostics of the route.
 pub(super) fn is_site_fault(diagnostic: &Diagnostic, all: &[Diagnostic]) -> bool {
     use DiagnosticSubject::{Daemon, Drift};
-    use PreflightCheck::{AdvertisementInterval, ExportPolicy, GracefulRestart, Metric};
+    use PreflightCheck::{AnnouncementDelay, ExportPolicy, GracefulRestart, Metric};
     let reaches_router = |other: &Diagnostic| match other.subject {
         Daemon(ExportPolicy) => other.grade != PreflightGrade::Bad,
         Daemon(Metric) => true,
@@ -183,7 +183,7 @@ pub(super) fn is_site_fault(diagnostic: &Diagnostic, all: &[Diagnostic]) -> bool
             Drift(
                 RouteDrift::NotWithdrawn | RouteDrift::WrongMetric | RouteDrift::Aggregated(_),
             )
-            | Daemon(AdvertisementInterval | GracefulRestart | Metric) => true,
+            | Daemon(AnnouncementDelay | GracefulRestart | Metric) => true,
             Daemon(ExportPolicy) => all.iter().any(reaches_router),
             _ => false,
         }

@@ -18,6 +18,7 @@
 //! The route map's description names the agent, which so finds the prefixes that it has given up.
 
 pub mod commands;
+mod export_filter;
 pub mod show_json;
 pub mod vty;
 
@@ -40,6 +41,8 @@ pub(crate) const DAEMON_NAME: &str = "FRR";
 const IMPORT_CHECK_CACHE_TIME: Duration = Duration::from_secs(30);
 /// Short, because changes of routes wait behind this query.
 const ZEBRA_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
+/// A zebra that installs many routes is slow too, but answers sooner.
+const ZEBRA_HANG_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer interval would add a noticeable outage to each move.
 const MAX_ADVERTISEMENT_INTERVAL: Duration = Duration::from_secs(1);
 static VTY_FRAMING: Framing = Framing {
@@ -443,16 +446,29 @@ impl FrrClient {
         })
     }
 
-    /// Returns true if zebra has died, and a new route would need it. A zebra that has never run
-    /// has no socket, and bgpd then works without it.
-    async fn lacks_zebra(&mut self, deadline: Instant) -> Result<bool, RouterError> {
-        let zebra_deadline = deadline.min(Instant::now() + ZEBRA_REQUEST_TIMEOUT);
-        let zebra = Self::connect(self.settings.clone(), "zebra", zebra_deadline).await;
-        if !matches!(zebra, Err(RouterError::Unreachable { .. }))
-            || !self.settings.socket_dir.join("zebra.vty").exists()
-        {
-            return Ok(false);
-        }
+    /// Reports a zebra that has died or hangs, if a new route would need it. A zebra that has never
+    /// run has no socket, and bgpd then works without it.
+    async fn assess_zebra(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<Option<PreflightAssessment>, RouterError> {
+        let zebra_deadline = deadline.min(Instant::now() + ZEBRA_HANG_TIMEOUT);
+        let (check, state) =
+            match Self::connect(self.settings.clone(), "zebra", zebra_deadline).await {
+                Err(RouterError::Unreachable { .. }) => (PreflightCheck::Version, "is down"),
+                Err(RouterError::ResponseTimeout { .. } | RouterError::WriteTimeout { .. }) => {
+                    (PreflightCheck::AnnouncementDelay, "does not answer")
+                }
+                _ => return Ok(None),
+            };
+        let is_needed = self.settings.socket_dir.join("zebra.vty").exists()
+            && self.needs_zebra(deadline).await?;
+        let message = format!("zebra {state}, so FRR would not send {prefix}");
+        Ok(is_needed.then(|| PreflightAssessment::bad(check, message, "restart FRR")))
+    }
+
+    async fn needs_zebra(&mut self, deadline: Instant) -> Result<bool, RouterError> {
         if self.settings.protocol == RoutingProtocol::Ospf {
             return Ok(true);
         }
@@ -473,20 +489,26 @@ impl FrrClient {
         assessments.extend(PreflightAssessment::from_peer_states(&report));
         // An announced route outlasts zebra. A standby may export the holder's route, which ends.
         let is_exported = report.peers.iter().any(|peer| peer.advertised_metric.is_some());
-        if self.lacks_zebra(deadline).await?
-            && !(is_exported && self.originates(prefix, deadline).await?)
-        {
-            assessments.push(PreflightAssessment::bad(
-                PreflightCheck::Version,
-                format!("zebra is down, so FRR would not send {prefix}"),
-                "restart FRR",
-            ));
+        let is_announced = is_exported && self.originates(prefix, deadline).await?;
+        if !is_announced {
+            assessments.extend(self.assess_zebra(prefix, deadline).await?);
         }
         match self.settings.protocol {
             RoutingProtocol::Bgp => {
                 let neighbours = self.query_bgp_neighbours(prefix, deadline).await?;
                 assessments.extend(neighbours.iter().map(assess_bgp_graceful_restart));
-                assessments.extend(neighbours.iter().map(assess_export_policy));
+                if !is_announced
+                    && let Some(filter) =
+                        self.find_denying_filter(&neighbours, prefix, deadline).await?
+                {
+                    assessments.push(PreflightAssessment::bad(
+                        PreflightCheck::ExportPolicy,
+                        format!("FRR would send {prefix} to no router: its {filter} denies it"),
+                        "permit the prefix there",
+                    ));
+                } else {
+                    assessments.extend(neighbours.iter().map(assess_export_policy));
+                }
                 assessments.extend(assess_advertisement_intervals(&neighbours));
                 let summary = self.show_bgp_instance_json("summary", deadline).await?;
                 assessments.extend(show_json::is_update_delay_in_progress(&summary).then(|| {
@@ -595,9 +617,9 @@ fn assess_advertisement_intervals(neighbours: &[Neighbour]) -> Option<PreflightA
     let message = format!("FRR holds a route for {name} back by up to {seconds} s");
     let remedy = format!("set `neighbor {name} advertisement-interval 0`");
     Some(if prompt.is_empty() {
-        PreflightAssessment::bad(PreflightCheck::AdvertisementInterval, message, remedy)
+        PreflightAssessment::bad(PreflightCheck::AnnouncementDelay, message, remedy)
     } else {
-        PreflightAssessment::weak(PreflightCheck::AdvertisementInterval, message, remedy)
+        PreflightAssessment::weak(PreflightCheck::AnnouncementDelay, message, remedy)
     })
 }
 

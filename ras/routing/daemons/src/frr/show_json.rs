@@ -19,6 +19,8 @@ pub struct Neighbour {
     /// If true, bgpd sends this neighbour no routes, because RFC 8212 requires an outbound policy
     /// for eBGP.
     pub lacks_outbound_policy: bool,
+    pub outbound_prefix_list: Option<String>,
+    pub outbound_route_map: Option<String>,
     /// bgpd holds each update for this neighbour back by up to this time.
     pub advertisement_interval: Duration,
 }
@@ -31,12 +33,15 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
         let state = neighbour.get("bgpState")?.as_str()?;
         let family_info = &neighbour["addressFamilyInfo"][section.as_str()];
         let mode = neighbour["gracefulRestartInfo"]["localGrMode"].as_str().unwrap_or_default();
+        let filter_name = |key| family_info.get(key)?.as_str().map(str::to_owned);
         Some(Neighbour {
             name: name.clone(),
             is_established: state == "Established",
             requests_graceful_restart: mode.starts_with("Restart"),
             is_queried_family_active: !family_info.is_null(),
             lacks_outbound_policy: !family_info["outboundEbgpRequiresPolicy"].is_null(),
+            outbound_prefix_list: filter_name("outgoingUpdatePrefixFilterList"),
+            outbound_route_map: filter_name("routeMapForOutgoingAdvertisements"),
             advertisement_interval: Duration::from_millis(
                 neighbour["minBtwnAdvertisementRunsTimerMsecs"].as_u64().unwrap_or(0),
             ),

@@ -106,7 +106,11 @@ impl AgentSnapshot {
                         .protection_assessment
                         .describe_overlap_risk(site.as_str())
                 })
-                .or_else(|| self.describe_move_risk(ticket))
+                .or_else(|| {
+                    let risks = [self.describe_move_risk(ticket), describe_probe_risk(ticket, to)];
+                    let risks = risks.into_iter().flatten().filter(|risk| !risk.is_empty());
+                    Some(risks.collect::<Vec<_>>().join("; "))
+                })
                 .unwrap_or_default(),
             differences: to.map_or_default(|to| self.service_differences(ticket, to)),
             undo: undo_command(ticket, from.as_ref(), to),
@@ -306,6 +310,15 @@ impl AgentSnapshot {
         let text = format!("{to} could not run it: {reason}");
         Some(ticket_finding(ticket, Severity::Degraded, Cause::StandbyUnfit, text, remedy))
     }
+}
+
+/// The cause may be the holder, which a move would cure, so it is no reason to refuse.
+fn describe_probe_risk(ticket: &Ticket, to: Option<&MemberName>) -> Option<String> {
+    let (to, holder) = (to?, ticket.holder()?.site);
+    ticket.reported_probe_failure(to).filter(|_| to != holder)?;
+    Some(format!(
+        "the probe at {to} fails; if its own network is the cause, clients lose the service"
+    ))
 }
 
 /// For a free ticket, returns the previous holder if its lease merely expired, with no proof that

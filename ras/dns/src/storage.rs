@@ -21,10 +21,11 @@ use crate::pool::TrafficClass;
 use crate::propagation::{ServedRecords, query_served_records};
 use crate::settings::{Primary, Settings};
 use crate::transport::{DnsConnection, ExchangeError};
-use crate::update::{ZoneUpdater, query_primary};
+use crate::update::{PreparedUpdate, ZoneUpdater};
 
 /// The default of BIND's `notify-delay`.
 pub const NOTIFY_DELAY: Duration = Duration::from_secs(5);
+const PRIMARY_READ_TIMEOUT: Duration = Duration::from_secs(2);
 const SECONDARY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,9 +97,11 @@ pub async fn test_storage(
 /// clients.
 pub async fn find_lagging_secondary(settings: &Settings, deadline: Instant) -> Option<SocketAddr> {
     let mut lagging = settings.verify_servers.clone();
+    let mut update = PreparedUpdate::new(settings.clone()).ok()?;
     let mut primary: Option<ServedRecords> = None;
     while !lagging.is_empty() {
-        if let Ok(current) = query_primary(settings, Instant::now() + QUERY_TIMEOUT).await {
+        // Only a signed query is sure to reach the view that the updates change.
+        if let Ok(current) = update.read_records(Instant::now() + PRIMARY_READ_TIMEOUT).await {
             primary = Some(current);
         }
         for server in std::mem::take(&mut lagging) {

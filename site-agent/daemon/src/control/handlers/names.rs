@@ -107,11 +107,8 @@ impl RequestContext<'_> {
                     }
                     StorageVerdict::LaggingSecondary(server) => {
                         let cause =
-                            format!("the secondary {server} has not received a test update");
-                        return refuse(
-                            cause,
-                            "check its serial, its notifications and its zone transfer",
-                        );
+                            format!("the name server {server} has not received a test update");
+                        return refuse(cause, "check its serial, its zone transfer and its views");
                     }
                     StorageVerdict::Stored { notify_at } => {
                         latest_notify_at = latest_notify_at.max(notify_at);

@@ -181,9 +181,11 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     assert!(site_machine_indices(1).contains(&sites.machines_running_witness("web")[0]));
     wait_for_finding_presence(&sites, rome, "has no agent", false);
     for n in 0..2 * NODES_PER_SITE {
-        let response = sites.call_agent(n, &GetStatus { linear: false });
-        let Some(Ok(status)) = response else { panic!("{n}: {response:?}") };
-        assert_eq!(status.tickets[0].site.as_deref(), Some(MEMBER_NAMES[1]));
+        // A local read shows no holder while its member lacks contact with the majority.
+        let holder = wait_until(&sites, "the node's status shows a holder", || {
+            sites.call_agent(n, &GetStatus { linear: false })?.ok()?.tickets[0].site.clone()
+        });
+        assert_eq!(holder, MEMBER_NAMES[1]);
     }
     // The other site's history has the changes of the CIB, and the node that got the move.
     wait_until(&sites, "the audit trail is complete", || {

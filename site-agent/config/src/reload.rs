@@ -75,7 +75,7 @@ impl Config {
         old.filter(|(id, ticket)| new.get(id).is_some_and(|other| other != ticket)).collect()
     }
 
-    /// Returns true if both files have the ticket, with at most other endpoints, probes and handlers.
+    /// Returns true if both files have the ticket, and only endpoints, probes or handlers differ.
     pub fn differs_only_in_live_settings(&self, new: &Config, ticket: &str) -> bool {
         let without_live_settings = |ticket: &TicketConfig| TicketConfig {
             addresses: Vec::new(),

@@ -2,6 +2,7 @@
 //! configuration that they depend on.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 
@@ -123,6 +124,11 @@ pub(super) fn has_import_check(config: &str, vrf: Option<&str>) -> bool {
     })
 }
 
+/// FRR prints an area's id as a number or in dotted form.
+pub(super) fn parse_area_id(text: &str) -> Option<Ipv4Addr> {
+    text.parse().ok().or_else(|| text.parse().ok().map(Ipv4Addr::from_bits))
+}
+
 /// The `redistribute connected` setup in ospfd's running configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OspfRedistributionConfig {
@@ -133,6 +139,7 @@ pub struct OspfRedistributionConfig {
     pub route_map_entries: BTreeMap<u32, Option<String>>,
     /// ospfd asks its neighbours to keep its routes after it fails (RFC 3623).
     pub requests_graceful_restart: bool,
+    pub stub_areas: Vec<Ipv4Addr>,
 }
 
 impl OspfRedistributionConfig {
@@ -154,6 +161,9 @@ impl OspfRedistributionConfig {
                     if is_in_instance && rest.first() != Some(&"helper") =>
                 {
                     redistribution.requests_graceful_restart = true;
+                }
+                ["area", id, "stub", ..] if is_in_instance => {
+                    redistribution.stub_areas.extend(parse_area_id(id));
                 }
                 ["route-map", name, _, sequence] if *name == map => {
                     entry = sequence.parse().ok();

@@ -523,6 +523,15 @@ impl FrrClient {
                 let redistribution = self.query_redistribution(prefix, deadline).await?;
                 assessments.push(assess_redistribution(&redistribution, &self.settings.route_map));
                 assessments.push(assess_ospf_graceful_restart(&redistribution));
+                if !redistribution.stub_areas.is_empty() {
+                    let areas =
+                        show_json::parse_attached_areas(&self.show_json("", deadline).await?);
+                    if !areas.is_empty()
+                        && areas.iter().all(|a| redistribution.stub_areas.contains(a))
+                    {
+                        assessments.push(assess_only_stub_areas(prefix));
+                    }
+                }
                 let arguments = match prefix {
                     IpNet::V4(_) => "database router self-originate",
                     IpNet::V6(_) => "database intra-prefix self-originated detail",
@@ -635,6 +644,13 @@ fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
     let message =
         format!("{name} has a policy; its effect can only be checked once the route is announced");
     PreflightAssessment::good(PreflightCheck::ExportPolicy, message)
+}
+
+/// A redistributed prefix is an external route, which no stub area carries (RFC 2328 section 3.6).
+/// FRR still shows its LSA. BIRD needs no such check, because it refuses that configuration.
+fn assess_only_stub_areas(prefix: IpNet) -> PreflightAssessment {
+    let message = format!("{prefix} would reach no router: all OSPF areas here are stub areas");
+    PreflightAssessment::bad(PreflightCheck::Configuration, message, "use an NSSA or a normal area")
 }
 
 fn assess_redistribution(

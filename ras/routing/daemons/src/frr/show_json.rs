@@ -81,6 +81,15 @@ pub(super) fn parse_router_id(json: &str) -> Option<std::net::IpAddr> {
         .ok()
 }
 
+/// Returns the ids of the areas that may have an interface. Expects `show ip ospf json`.
+pub(super) fn parse_attached_areas(json: &str) -> Vec<std::net::Ipv4Addr> {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    let instance = find_object(&value, &|instance| instance["areas"].is_object());
+    let areas = instance.and_then(|instance| instance["areas"].as_object()).into_iter().flatten();
+    let attached = areas.filter(|(_, area)| area["areaIfTotalCounter"] != 0);
+    attached.filter_map(|(id, _)| super::commands::parse_area_id(id)).collect()
+}
+
 /// Returns true if a path starts at this router. Expects the output of `show bgp … PREFIX json`.
 pub fn has_sourced_path(json: &str) -> bool {
     let value: Value = serde_json::from_str(json).unwrap_or_default();

@@ -53,6 +53,23 @@ fn preflight_finds_graceful_restart_and_a_missing_policy_in_frr() {
 }
 
 #[test]
+fn preflight_finds_a_stub_area_in_frr() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
+    let site = SiteDaemon::frr_ospf(&lab, "router ospf\n area 0.0.0.1 stub\nexit\n");
+    let config = std::fs::read_to_string(lab.file_path("ospfd.conf")).unwrap();
+    lab.write_file("ospfd.conf", &config.replace("ospf area 0", "ospf area 1"));
+    lab.run_at_site(async || {
+        site.start();
+        wait_for_async("the preflight names the stub area", WAIT_TIMEOUT, async || {
+            let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+            let result = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await;
+            result.iter().flatten().any(|assessment| assessment.message.contains("stub areas"))
+        })
+        .await;
+    });
+}
+
+#[test]
 fn preflight_finds_a_dead_zebra() {
     let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/bgpd"]) else { return };
     let site = SiteDaemon::frr_bgp(&lab, "router bgp 65001\n bgp suppress-fib-pending\nexit\n");

@@ -181,11 +181,11 @@ impl PreflightAssessment {
         let down: Vec<_> = report.peers.iter().filter(|peer| !peer.is_up).collect();
         let remedy = "check why the session does not come up (address, AS, password, port)";
         if report.count_peers_up() == 0 && down.is_empty() {
-            let message = "there are no neighbours";
+            let message = "there are no neighbours for the address family";
             return vec![Self::bad(
                 PreflightCheck::Peers,
                 message,
-                "configure one, or correct the names",
+                "configure and activate one at both ends, or correct the names",
             )];
         }
         if down.is_empty() {

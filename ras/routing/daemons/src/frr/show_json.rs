@@ -14,7 +14,8 @@ pub struct Neighbour {
     pub is_established: bool,
     /// Whether bgpd asks this neighbour to keep its routes after bgpd fails.
     pub requests_graceful_restart: bool,
-    /// Refers to the address family that was passed to `parse_bgp_neighbours`.
+    /// Refers to the address family that was passed to `parse_bgp_neighbours`. False too if the
+    /// session is established without that family.
     pub is_queried_family_active: bool,
     /// If true, bgpd sends this neighbour no routes, because RFC 8212 requires an outbound policy
     /// for eBGP.
@@ -34,11 +35,19 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
         let family_info = &neighbour["addressFamilyInfo"][section.as_str()];
         let mode = neighbour["gracefulRestartInfo"]["localGrMode"].as_str().unwrap_or_default();
         let filter_name = |key| family_info.get(key)?.as_str().map(str::to_owned);
+        let offers = &neighbour["neighborCapabilities"]["multiprotocolExtensions"];
+        let is_received =
+            |offer: &Value| offer["advertisedAndReceived"] == true || offer["received"] == true;
+        // A neighbour that offers no family at all speaks IPv4 (RFC 4271).
+        let offers_other = offers.as_object().is_some_and(|all| all.values().any(is_received));
+        let is_declined = state == "Established"
+            && offers[section.as_str()]["advertised"] == true
+            && (offers_other || family != "ipv4");
         Some(Neighbour {
             name: name.clone(),
             is_established: state == "Established",
             requests_graceful_restart: mode.starts_with("Restart"),
-            is_queried_family_active: !family_info.is_null(),
+            is_queried_family_active: !family_info.is_null() && !is_declined,
             lacks_outbound_policy: !family_info["outboundEbgpRequiresPolicy"].is_null(),
             outbound_prefix_list: filter_name("outgoingUpdatePrefixFilterList"),
             outbound_route_map: filter_name("routeMapForOutgoingAdvertisements"),
@@ -189,6 +198,23 @@ mod tests {
             parse_external_metric(&list.replace("lsaAge\":6", "lsaAge\":3600"), service_prefix()),
             None
         );
+    }
+
+    #[test]
+    fn family_is_inactive_if_the_neighbour_offers_only_another() {
+        for (ipv4, ipv6, expected) in [
+            ("advertisedAndReceived", "received", true),
+            ("advertised", "advertised", true),
+            ("advertised", "received", false),
+        ] {
+            let json = format!(
+                r#"{{"10.9.0.2":{{"bgpState":"Established",
+                "addressFamilyInfo":{{"ipv4Unicast":{{}}}},
+                "neighborCapabilities":{{"multiprotocolExtensions":
+                {{"ipv4Unicast":{{"{ipv4}":true}},"ipv6Unicast":{{"{ipv6}":true}}}}}}}}}}"#
+            );
+            assert_eq!(parse_bgp_neighbours(&json, "ipv4")[0].is_queried_family_active, expected);
+        }
     }
 
     #[test]

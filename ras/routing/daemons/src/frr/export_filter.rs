@@ -1,7 +1,7 @@
 //! Predicts whether bgpd's outbound filters deny a prefix that it does not announce yet.
 //!
-//! bgpd evaluates the prefix lists itself. Any other clause of a route map may match, so only a
-//! certain denial counts.
+//! This covers prefix lists, and access lists without wildcard bits. Any other clause of a route
+//! map may match, so only a certain denial counts.
 
 use ipnet::IpNet;
 use tokio::time::Instant;
@@ -15,13 +15,14 @@ use crate::error::RouterError;
 struct RouteMapEntry {
     is_permit: bool,
     prefix_list: Option<String>,
+    access_list: Option<String>,
     has_other_matches: bool,
 }
 
 /// Expects the output of `show route-map NAME`. Returns `None` for an unknown format, and no entry
 /// for a map that does not exist, which denies all routes.
 fn parse_route_map(text: &str, prefix: IpNet) -> Option<Vec<RouteMapEntry>> {
-    let list_clause = format!("{} address prefix-list ", ip_keyword(prefix));
+    let family = ip_keyword(prefix);
     let (mut entries, mut is_in_matches) = (Vec::<RouteMapEntry>::new(), false);
     for line in text.lines() {
         if let Some((action @ (" permit" | " deny"), _)) = line.split_once(", sequence ") {
@@ -30,13 +31,36 @@ fn parse_route_map(text: &str, prefix: IpNet) -> Option<Vec<RouteMapEntry>> {
             is_in_matches = line.trim() == "Match clauses:";
         } else if is_in_matches {
             let entry = entries.last_mut()?;
-            match line.trim().strip_prefix(&list_clause) {
-                Some(name) => entry.prefix_list = Some(name.to_owned()),
-                None => entry.has_other_matches = true,
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                [ip, "address", "prefix-list", name] if ip == family => {
+                    entry.prefix_list = Some(name.to_owned());
+                }
+                [ip, "address", name] if ip == family => entry.access_list = Some(name.to_owned()),
+                _ => entry.has_other_matches = true,
             }
         }
     }
     (!entries.is_empty() || text.trim_end().ends_with("' not found")).then_some(entries)
+}
+
+/// Expects the output of `show ip access-list NAME`, which is only the daemon's name for a missing
+/// list. Returns `None` if an unknown kind of line precedes the first match.
+fn evaluate_access_list(text: &str, prefix: IpNet) -> Option<bool> {
+    for line in text.lines() {
+        let (action, is_match) = match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [] | ["BGP:"] | ["Zebra", ..] => continue,
+            ["seq", _, action, "any"] => (action, true),
+            ["seq", _, action, net] => (action, net.parse::<IpNet>().ok()?.contains(&prefix)),
+            ["seq", _, action, net, "exact-match"] => {
+                (action, net.parse::<IpNet>().ok()?.trunc() == prefix)
+            }
+            _ => return None,
+        };
+        if is_match {
+            return Some(action == "permit");
+        }
+    }
+    Some(false)
 }
 
 impl FrrClient {
@@ -54,6 +78,10 @@ impl FrrClient {
                 && self.prefix_list_permits(list, prefix, deadline).await? == Some(false)
             {
                 format!("prefix list {list}")
+            } else if let Some(list) = &neighbour.outbound_access_list
+                && self.access_list_permits(list, prefix, deadline).await? == Some(false)
+            {
+                format!("access list {list}")
             } else if let Some(map) = &neighbour.outbound_route_map
                 && self.route_map_denies(map, prefix, deadline).await?
             {
@@ -84,15 +112,16 @@ impl FrrClient {
         let text = self.query_despite_warning(&format!("show route-map {name}"), deadline).await?;
         let Some(entries) = parse_route_map(&text, prefix) else { return Ok(false) };
         for entry in entries {
-            let matches_list = match &entry.prefix_list {
-                Some(list) => self.prefix_list_permits(list, prefix, deadline).await?,
-                None => Some(true),
-            };
-            match matches_list {
-                Some(false) => {}
-                _ if entry.is_permit => return Ok(false),
-                Some(true) if !entry.has_other_matches => return Ok(true),
-                _ => {}
+            let mut clause_results = vec![(!entry.has_other_matches).then_some(true)];
+            if let Some(list) = &entry.prefix_list {
+                clause_results.push(self.prefix_list_permits(list, prefix, deadline).await?);
+            }
+            if let Some(list) = &entry.access_list {
+                clause_results.push(self.access_list_permits(list, prefix, deadline).await?);
+            }
+            let may_match = !clause_results.contains(&Some(false));
+            if may_match && (entry.is_permit || !clause_results.contains(&None)) {
+                return Ok(!entry.is_permit);
             }
         }
         Ok(true)
@@ -111,6 +140,16 @@ impl FrrClient {
         Ok(if denies { Some(false) } else { text.contains(" yields PERMIT ").then_some(true) })
     }
 
+    async fn access_list_permits(
+        &mut self,
+        name: &str,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<Option<bool>, RouterError> {
+        let command = format!("show {} access-list {name}", ip_keyword(prefix));
+        Ok(evaluate_access_list(&self.query_despite_warning(&command, deadline).await?, prefix))
+    }
+
     /// FRR gives a negative answer the status of a warning.
     async fn query_despite_warning(
         &mut self,
@@ -127,6 +166,17 @@ impl FrrClient {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_matching_line_of_an_access_list_decides() {
+        let text = "BGP:\nZebra IP access list A\n    seq 5 permit 10.1.0.0/16 exact-match\n    \
+            seq 6 deny   10.0.0.0/8\n    seq 7 permit 11.0.0.0, wildcard bits 0.0.0.255\n";
+        let evaluate = |text, prefix: &str| evaluate_access_list(text, prefix.parse().unwrap());
+        assert_eq!(evaluate(text, "10.1.0.0/16"), Some(true));
+        assert_eq!(evaluate(text, "10.1.0.1/32"), Some(false));
+        assert_eq!(evaluate(text, "11.0.0.1/32"), None);
+        assert_eq!(evaluate("BGP:\n", "11.0.0.1/32"), Some(false));
+    }
 
     #[test]
     fn route_map_has_only_the_match_clauses_of_each_entry() {

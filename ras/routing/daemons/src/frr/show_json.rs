@@ -21,6 +21,7 @@ pub struct Neighbour {
     /// for eBGP.
     pub lacks_outbound_policy: bool,
     pub outbound_prefix_list: Option<String>,
+    pub outbound_access_list: Option<String>,
     pub outbound_route_map: Option<String>,
     /// bgpd holds each update for this neighbour back by up to this time.
     pub advertisement_interval: Duration,
@@ -50,6 +51,7 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
             is_queried_family_active: !family_info.is_null() && !is_declined,
             lacks_outbound_policy: !family_info["outboundEbgpRequiresPolicy"].is_null(),
             outbound_prefix_list: filter_name("outgoingUpdatePrefixFilterList"),
+            outbound_access_list: filter_name("outgoingUpdateNetworkFilterList"),
             outbound_route_map: filter_name("routeMapForOutgoingAdvertisements"),
             advertisement_interval: Duration::from_millis(
                 neighbour["minBtwnAdvertisementRunsTimerMsecs"].as_u64().unwrap_or(0),

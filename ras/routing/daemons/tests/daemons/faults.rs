@@ -53,6 +53,35 @@ fn preflight_finds_graceful_restart_and_a_missing_policy_in_frr() {
 }
 
 #[test]
+fn preflight_predicts_the_outbound_lists_of_frr() {
+    let lists = "access-list NO seq 5 deny any\naccess-list NO seq 6 permit 0.0.0.0/0\n\
+                 access-list YES permit 0.0.0.0/0\nip prefix-list NO permit 10.0.0.0/8\n\
+                 route-map NO permit 10\n match ip address NO\nexit\n\
+                 route-map YES deny 10\n match ip address prefix-list NO\nexit\n\
+                 route-map YES permit 20\n match ip address YES\nexit\n";
+    for (filter, is_denied) in [
+        ("distribute-list NO", true),
+        ("distribute-list MISSING", true),
+        ("distribute-list YES", false),
+        ("prefix-list NO", true),
+        ("route-map NO", true),
+        ("route-map YES", false),
+    ] {
+        let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/bgpd"]) else { return };
+        let options = format!(
+            "{lists}router bgp 65001\n no bgp ebgp-requires-policy\n address-family ipv4 unicast\n \
+             neighbor 10.9.0.2 {filter} out\n exit-address-family\nexit\n"
+        );
+        let site = SiteDaemon::frr_bgp(&lab, &options);
+        lab.run_at_site(async || {
+            site.start();
+            let failed = failed_preflight_checks(&site).await;
+            assert_eq!(failed.contains(&PreflightCheck::ExportPolicy), is_denied, "{filter}");
+        });
+    }
+}
+
+#[test]
 fn preflight_finds_a_stub_area_in_frr() {
     let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
     let site = SiteDaemon::frr_ospf(&lab, "router ospf\n area 0.0.0.1 stub\nexit\n");

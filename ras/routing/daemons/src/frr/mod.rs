@@ -17,6 +17,7 @@
 //! current term is saved too. After the next restart the agent corrects or withdraws that route.
 //! The route map's description names the agent, which so finds the prefixes that it has given up.
 
+mod assessments;
 pub mod commands;
 mod export_filter;
 pub mod show_json;
@@ -32,6 +33,11 @@ use crate::error::RouterError;
 use crate::limits::{MAX_EXAMINED_PEERS, OSPF_METRIC_RANGE};
 use crate::route::{ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route};
 use crate::settings::{FrrSettings, RoutingProtocol};
+use assessments::{
+    assess_advertisement_intervals, assess_bgp_graceful_restart, assess_competing_stub_link,
+    assess_export_policy, assess_only_stub_areas, assess_ospf_graceful_restart,
+    assess_redistribution, assess_router_id, assess_version,
+};
 use commands::{OspfRedistributionConfig, family_name, ospf_instance_line, vrf_argument};
 use show_json::Neighbour;
 use vty::Response;
@@ -43,8 +49,6 @@ const IMPORT_CHECK_CACHE_TIME: Duration = Duration::from_secs(30);
 const ZEBRA_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// A zebra that installs many routes is slow too, but answers sooner.
 const ZEBRA_HANG_TIMEOUT: Duration = Duration::from_secs(1);
-/// A longer interval would add a noticeable outage to each move.
-const MAX_ADVERTISEMENT_INTERVAL: Duration = Duration::from_secs(1);
 static VTY_FRAMING: Framing = Framing {
     daemon_name: DAEMON_NAME,
     command_terminator: 0,
@@ -585,127 +589,4 @@ pub(crate) fn reject_unsupported_route(
         }
         _ => Ok(()),
     }
-}
-
-fn assess_version(output: &str) -> PreflightAssessment {
-    let line = output.lines().next().unwrap_or_default();
-    let major =
-        line.strip_prefix("FRRouting ").and_then(|rest| rest.split('.').next()?.parse().ok());
-    match major {
-        Some(8_u32..) => PreflightAssessment::good(PreflightCheck::Version, line),
-        _ => PreflightAssessment::weak(
-            PreflightCheck::Version,
-            format!("{line:?} is older than FRR 8"),
-            "try it in a lab first",
-        ),
-    }
-}
-
-fn assess_bgp_graceful_restart(neighbour: &Neighbour) -> PreflightAssessment {
-    let name = &neighbour.name;
-    if neighbour.requests_graceful_restart {
-        return PreflightAssessment::bad(
-            PreflightCheck::GracefulRestart,
-            format!("{name} is asked to keep our routes after this router fails"),
-            format!("set `neighbor {name} graceful-restart-disable`, then reset the session"),
-        );
-    }
-    PreflightAssessment::good(
-        PreflightCheck::GracefulRestart,
-        format!("graceful restart is not requested from {name}"),
-    )
-}
-
-/// The grade is bad if no neighbour would get the route in time.
-fn assess_advertisement_intervals(neighbours: &[Neighbour]) -> Option<PreflightAssessment> {
-    let receivers = neighbours.iter().filter(|n| n.is_established && n.is_queried_family_active);
-    let (delayed, prompt): (Vec<_>, Vec<_>) =
-        receivers.partition(|n| n.advertisement_interval > MAX_ADVERTISEMENT_INTERVAL);
-    let Neighbour { name, advertisement_interval, .. } = delayed.first()?;
-    let seconds = advertisement_interval.as_secs();
-    let message = format!("FRR holds a route for {name} back by up to {seconds} s");
-    let remedy = format!("set `neighbor {name} advertisement-interval 0`");
-    Some(if prompt.is_empty() {
-        PreflightAssessment::bad(PreflightCheck::AnnouncementDelay, message, remedy)
-    } else {
-        PreflightAssessment::weak(PreflightCheck::AnnouncementDelay, message, remedy)
-    })
-}
-
-fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
-    let name = &neighbour.name;
-    if neighbour.lacks_outbound_policy {
-        return PreflightAssessment::bad(
-            PreflightCheck::ExportPolicy,
-            format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
-            "add the required lines (see docs/how-to/switchover.md)",
-        );
-    }
-    let message =
-        format!("{name} has a policy; its effect can only be checked once the route is announced");
-    PreflightAssessment::good(PreflightCheck::ExportPolicy, message)
-}
-
-/// A redistributed prefix is an external route, which no stub area carries (RFC 2328 section 3.6).
-/// FRR still shows its LSA. BIRD needs no such check, because it refuses that configuration.
-fn assess_only_stub_areas(prefix: IpNet) -> PreflightAssessment {
-    let message = format!("{prefix} would reach no router: all OSPF areas here are stub areas");
-    PreflightAssessment::bad(PreflightCheck::Configuration, message, "use an NSSA or a normal area")
-}
-
-fn assess_redistribution(
-    redistribution: &OspfRedistributionConfig,
-    map: &str,
-) -> PreflightAssessment {
-    match &redistribution.redistribute_line {
-        Some(line) => {
-            PreflightAssessment::good(PreflightCheck::Configuration, format!("ospfd has `{line}`"))
-        }
-        None => PreflightAssessment::bad(
-            PreflightCheck::Configuration,
-            format!("ospfd redistributes no connected routes by route map {map}"),
-            "add the required lines (see docs/how-to/switchover.md)",
-        ),
-    }
-}
-
-fn assess_ospf_graceful_restart(redistribution: &OspfRedistributionConfig) -> PreflightAssessment {
-    if redistribution.requests_graceful_restart {
-        return PreflightAssessment::bad(
-            PreflightCheck::GracefulRestart,
-            "ospfd asks its neighbours to keep our routes after this router fails",
-            "set `no graceful-restart` in `router ospf`",
-        );
-    }
-    PreflightAssessment::good(
-        PreflightCheck::GracefulRestart,
-        "ospfd does not request graceful restart",
-    )
-}
-
-/// Without a fixed id, FRR takes the highest address on `lo` at its start, so sites can share it.
-fn assess_router_id(database: &str, prefix: IpNet) -> Option<PreflightAssessment> {
-    (IpNet::from(show_json::parse_router_id(database)?) == prefix).then(|| {
-        PreflightAssessment::weak(
-            PreflightCheck::Configuration,
-            format!("ospfd has taken the service address {} as its router id", prefix.addr()),
-            "set `ospf router-id` in `router ospf`, then: vtysh -c 'clear ip ospf process'",
-        )
-    })
-}
-
-fn assess_competing_stub_link(database: &str, prefix: IpNet) -> PreflightAssessment {
-    if show_json::has_stub_link(database, prefix) {
-        return PreflightAssessment::bad(
-            PreflightCheck::Configuration,
-            format!(
-                "{prefix} is also an intra-area route, which is preferred regardless of the metric"
-            ),
-            "take the address's interface out of the area",
-        );
-    }
-    PreflightAssessment::good(
-        PreflightCheck::Configuration,
-        format!("{prefix} is not an intra-area route"),
-    )
 }

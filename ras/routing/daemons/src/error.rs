@@ -55,7 +55,7 @@ pub enum RouterError {
     Refused { daemon: &'static str, command: String, message: String },
     #[error(
         "the configuration of {daemon} lacks {requirement}; nothing was announced; add the \
-         required lines (see docs/how-to/switchover.md) and reload it"
+         lines that `route setup` prints, and reload it"
     )]
     MissingConfig { daemon: &'static str, requirement: String },
     #[error(

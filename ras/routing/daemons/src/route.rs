@@ -78,6 +78,12 @@ pub(crate) fn validate_implicit_next_hop<'a>(
     }
 }
 
+/// Returns true if an established BGP session cannot carry IPv4 or IPv6, given whether the
+/// neighbour offers that family or any. One that offers none speaks IPv4 (RFC 4271).
+pub(crate) fn is_family_declined(is_ipv4: bool, offers_family: bool, offers_any: bool) -> bool {
+    !offers_family && (offers_any || !is_ipv4)
+}
+
 /// The advertisement state of one prefix at each of the daemon's neighbours.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExportReport {

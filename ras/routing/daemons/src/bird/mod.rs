@@ -378,7 +378,7 @@ fn assess_required_protocols(protocols: &[ProtocolStatus], prefix: IpNet) -> Pre
             return PreflightAssessment::bad(
                 PreflightCheck::Configuration,
                 message,
-                "add the required lines (see docs/how-to/switchover.md)",
+                "add the lines that `route setup` prints",
             );
         }
     }

@@ -13,7 +13,7 @@ use crate::error::RouterError;
 use crate::limits::MAX_EXAMINED_PEERS;
 use crate::route::{
     ExportReport, PreflightAssessment, PreflightCheck, Route, format_communities,
-    validate_implicit_next_hop,
+    is_family_declined, validate_implicit_next_hop,
 };
 use crate::settings::ExaBgpSettings;
 use pipes::ControlPipes;
@@ -135,7 +135,7 @@ impl ExaBgpClient {
         Ok(self.query_exports(prefix, deadline).await?.has_advertised_route())
     }
 
-    /// Omits neighbours for which the prefix's address family is not enabled.
+    /// Omits neighbours for which the prefix's address family is not enabled or negotiated.
     async fn query_neighbours(
         &mut self,
         prefix: IpNet,
@@ -145,7 +145,13 @@ impl ExaBgpClient {
         let mut neighbours = response::parse_neighbours(
             &self.run_command("show neighbor extensive", deadline).await?,
         );
-        neighbours.retain(|neighbour| neighbour.families.iter().any(|enabled| enabled == family));
+        let has_family = |families: &[String]| families.iter().any(|name| name == family);
+        neighbours.retain(|neighbour| {
+            let offers = &neighbour.remote_families;
+            let is_declined =
+                is_family_declined(family == "ipv4", has_family(offers), !offers.is_empty());
+            has_family(&neighbour.families) && !(neighbour.is_established && is_declined)
+        });
         neighbours.truncate(MAX_EXAMINED_PEERS);
         Ok(neighbours)
     }

@@ -29,6 +29,8 @@ pub struct Neighbour {
     pub requests_graceful_restart: bool,
     /// Locally enabled unicast address families: `ipv4`, `ipv6`.
     pub families: Vec<String>,
+    /// The unicast families that the neighbour has offered.
+    pub remote_families: Vec<String>,
 }
 
 /// Expects the output of `show neighbor extensive`.
@@ -46,8 +48,9 @@ pub fn parse_neighbours(response: &str) -> Vec<Neighbour> {
             (["graceful-restart:", local, ..], Some(last)) => {
                 last.requests_graceful_restart = *local == "enabled";
             }
-            ([family, "unicast:", "enabled", ..], Some(last)) => {
-                last.families.push((*family).to_owned());
+            ([family, "unicast:", local, remote, ..], Some(last)) => {
+                last.families.extend((*local == "enabled").then(|| (*family).to_owned()));
+                last.remote_families.extend((*remote == "enabled").then(|| (*family).to_owned()));
             }
             _ => {}
         }

@@ -64,7 +64,7 @@ pub(super) fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment
         return PreflightAssessment::bad(
             PreflightCheck::ExportPolicy,
             format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
-            "add the required lines (see docs/how-to/switchover.md)",
+            "add the lines that `route setup` prints",
         );
     }
     let message =
@@ -90,7 +90,7 @@ pub(super) fn assess_redistribution(
         None => PreflightAssessment::bad(
             PreflightCheck::Configuration,
             format!("ospfd redistributes no connected routes by route map {map}"),
-            "add the required lines (see docs/how-to/switchover.md)",
+            "add the lines that `route setup` prints",
         ),
     }
 }

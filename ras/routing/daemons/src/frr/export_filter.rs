@@ -63,6 +63,13 @@ fn evaluate_access_list(text: &str, prefix: IpNet) -> Option<bool> {
     Some(false)
 }
 
+fn has_aggregate(running_config: &str, prefix: IpNet) -> bool {
+    let lines = running_config.lines();
+    let arguments = lines.filter_map(|line| line.trim().strip_prefix("aggregate-address "));
+    let mut aggregates = arguments.filter_map(|text| text.split(' ').next()?.parse::<IpNet>().ok());
+    aggregates.any(|aggregate| aggregate.contains(&prefix))
+}
+
 impl FrrClient {
     /// Describes the first filter if the filters of all `neighbours` deny `prefix`.
     pub(super) async fn find_denying_filter(
@@ -93,10 +100,7 @@ impl FrrClient {
         }
         // The filters may pass an aggregate around the prefix, which attracts the clients too.
         if first_filter.is_some()
-            && self
-                .run_command("show running-config", deadline)
-                .await?
-                .contains("aggregate-address")
+            && has_aggregate(&self.run_command("show running-config", deadline).await?, prefix)
         {
             return Ok(None);
         }
@@ -166,6 +170,13 @@ impl FrrClient {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_aggregate_around_the_prefix_counts() {
+        let config = "router bgp 1\n  aggregate-address 192.0.2.0/24 summary-only\n";
+        assert!(has_aggregate(config, "192.0.2.1/32".parse().unwrap()));
+        assert!(!has_aggregate(config, "192.0.3.1/32".parse().unwrap()));
+    }
 
     #[test]
     fn first_matching_line_of_an_access_list_decides() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::route::PeerExportStatus;
+use crate::route::{PeerExportStatus, is_family_declined};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Neighbour {
@@ -39,11 +39,13 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
         let offers = &neighbour["neighborCapabilities"]["multiprotocolExtensions"];
         let is_received =
             |offer: &Value| offer["advertisedAndReceived"] == true || offer["received"] == true;
-        // A neighbour that offers no family at all speaks IPv4 (RFC 4271).
-        let offers_other = offers.as_object().is_some_and(|all| all.values().any(is_received));
+        let offers_any = offers.as_object().is_some_and(|all| all.values().any(is_received));
         let is_declined = state == "Established"
-            && offers[section.as_str()]["advertised"] == true
-            && (offers_other || family != "ipv4");
+            && is_family_declined(
+                family == "ipv4",
+                offers[section.as_str()]["advertised"] != true,
+                offers_any,
+            );
         Some(Neighbour {
             name: name.clone(),
             is_established: state == "Established",

@@ -188,6 +188,14 @@ pub struct PeerState {
     pub address: String,
     #[prost(int32, tag = "13")]
     pub session_state: i32,
+    #[prost(message, repeated, tag = "18")]
+    pub remote_capabilities: Vec<Any>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MultiProtocolCapability {
+    #[prost(message, optional, tag = "1")]
+    family: Option<Family>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -253,6 +261,13 @@ pub fn build_path(route: &Route) -> Path {
         attributes.push(pack_any("CommunitiesAttribute", &CommunitiesAttribute { communities }));
     }
     Path { nlri: Some(nlri), attributes, family: Some(family), ..Path::default() }
+}
+
+/// Returns the address families that the neighbour has offered when it opened the session.
+pub fn decode_remote_families(state: &PeerState) -> Vec<Family> {
+    let name = format!("{TYPE_URL_PREFIX}MultiProtocolCapability");
+    let offers = state.remote_capabilities.iter().filter(|offer| offer.type_url == name);
+    offers.filter_map(|offer| MultiProtocolCapability::decode(&*offer.value).ok()?.family).collect()
 }
 
 pub fn decode_med(path: &Path) -> Option<u32> {

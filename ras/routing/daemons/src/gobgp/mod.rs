@@ -22,7 +22,7 @@ use crate::control_socket::map_open_error;
 use crate::error::RouterError;
 use crate::limits::{MAX_EXAMINED_PEERS, MAX_RESPONSE_BYTES};
 use crate::route::{
-    ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route,
+    ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route, is_family_declined,
     validate_implicit_next_hop,
 };
 use crate::settings::GoBgpSettings;
@@ -174,7 +174,7 @@ impl GoBgpClient {
         Ok(())
     }
 
-    /// Omits neighbours for which the prefix's address family is not configured.
+    /// Omits neighbours for which the prefix's address family is not configured or negotiated.
     async fn query_neighbours(
         &mut self,
         prefix: IpNet,
@@ -182,10 +182,17 @@ impl GoBgpClient {
     ) -> Result<Vec<api::Neighbour>, RouterError> {
         let responses: Vec<api::ListPeerResponse> =
             self.call_streaming("ListPeer", api::ListPeerRequest {}, deadline).await?;
-        let family = Some(api::unicast_family(prefix));
+        let family = api::unicast_family(prefix);
+        let is_declined = |state: &api::PeerState| {
+            let offers = api::decode_remote_families(state);
+            let is_ipv4 = prefix.addr().is_ipv4();
+            state.session_state == api::SESSION_STATE_ESTABLISHED
+                && is_family_declined(is_ipv4, offers.contains(&family), !offers.is_empty())
+        };
         let has_family = |peer: &api::Neighbour| {
             let mut afi_safi = peer.families.iter().filter_map(|afi_safi| afi_safi.config.as_ref());
-            afi_safi.any(|config| config.family == family)
+            afi_safi.any(|config| config.family == Some(family))
+                && !peer.state.as_ref().is_some_and(is_declined)
         };
         Ok(responses.into_iter().filter_map(|response| response.peer).filter(has_family).collect())
     }

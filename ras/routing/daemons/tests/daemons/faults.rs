@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::lab::{
     Lab, WAIT_TIMEOUT, connect_once_daemon_listens, default_deadline, wait_for_peer_up,
 };
-use super::sites::{SERVICE_V4, SiteDaemon, parse_prefix};
+use super::sites::{SERVICE_V4, SERVICE_V6, SiteDaemon, parse_prefix};
 
 /// Runs the preflight once the daemon's neighbour is up. Also asserts that each failed check names
 /// a remedy.
@@ -151,6 +151,29 @@ fn preflight_finds_graceful_restart_in_gobgp() {
         site.start();
         assert_eq!(failed_preflight_checks(&site).await, [PreflightCheck::GracefulRestart]);
     });
+}
+
+fn assert_session_without_ipv4_fails_preflight(lab: &Lab, site: &SiteDaemon<'_>) {
+    lab.run_at_site(async || {
+        site.start();
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+        wait_for_peer_up(&mut router, parse_prefix(SERVICE_V6)).await;
+        let checks = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
+        let peers = checks.iter().find(|assessment| assessment.check == PreflightCheck::Peers);
+        assert_eq!(peers.unwrap().grade, PreflightGrade::Bad, "{checks:#?}");
+    });
+}
+
+#[test]
+fn preflight_finds_a_session_without_the_family_in_gobgp() {
+    let Some(lab) = Lab::without_bgp_ipv4(&["/usr/bin/gobgpd"]) else { return };
+    assert_session_without_ipv4_fails_preflight(&lab, &SiteDaemon::gobgp(&lab, ""));
+}
+
+#[test]
+fn preflight_finds_a_session_without_the_family_in_exabgp() {
+    let Some(lab) = Lab::without_bgp_ipv4(&["/usr/sbin/exabgp"]) else { return };
+    assert_session_without_ipv4_fails_preflight(&lab, &SiteDaemon::exabgp(&lab, ""));
 }
 
 fn assert_opening_fails_as_not_started(lab: &Lab, site: &SiteDaemon<'_>, requirement: &str) {

@@ -82,6 +82,16 @@ pub(crate) fn default_deadline() -> tokio::time::Instant {
 impl Lab {
     /// Returns `None` if this machine cannot run the test and skipping is allowed.
     pub(crate) fn new(programs: &[&str]) -> Option<Self> {
+        Self::with_neighbour_config(programs, NEIGHBOUR_CONFIG)
+    }
+
+    /// Like `new`, but the neighbour's BGP session has only IPv6.
+    pub(crate) fn without_bgp_ipv4(programs: &[&str]) -> Option<Self> {
+        let config = NEIGHBOUR_CONFIG.replacen("ipv4 { import all; export none; };", "", 1);
+        Self::with_neighbour_config(programs, &config)
+    }
+
+    fn with_neighbour_config(programs: &[&str], config: &str) -> Option<Self> {
         if !has_root_and_programs(&[programs, &["/usr/sbin/bird"]].concat()) {
             return None;
         }
@@ -97,7 +107,7 @@ impl Lab {
         let dir = tempfile::tempdir().unwrap();
         // FRR and ExaBGP give up their privileges and still have to reach their sockets.
         std::fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-        std::fs::write(dir.path().join("neighbour.conf"), NEIGHBOUR_CONFIG).unwrap();
+        std::fs::write(dir.path().join("neighbour.conf"), config).unwrap();
         let neighbour = spawn_in_namespace(
             &other,
             dir.path(),

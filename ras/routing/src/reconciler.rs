@@ -28,6 +28,9 @@ const DAEMON_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const POST_UPDATE_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// OSPF may hold a change back for 5 s, and BIRD adds its tick. Until then, a difference is normal.
 const OSPF_SETTLE_TIME: Duration = Duration::from_secs(7);
+/// After an announcement, a cheaper query looks for the route this often, because a move waits for
+/// it. With many prefixes, the interval grows.
+const EXPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXPORT_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// Between two checks of the exports, one cheap query notices a deleted route. A reload of FRR and
 /// a restart of systemd-networkd both delete it.
@@ -120,7 +123,17 @@ impl RouteReconciler {
     }
 
     pub(crate) fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
-        self.statuses.borrow().get(&prefix).cloned().unwrap_or_default()
+        let mut status = self.statuses.borrow().get(&prefix).cloned().unwrap_or_default();
+        if let Some(DesiredRoute::Route(Some(route))) = self.desired_routes.borrow().get(&prefix)
+            && status.awaits_export(route.metric)
+        {
+            status.diagnostics.push(Diagnostic {
+                grade: PreflightGrade::Good,
+                subject: DiagnosticSubject::PendingExport,
+                text: format!("no router has the new route for {prefix} yet"),
+            });
+        }
+        status
     }
 
     pub(crate) fn take_repairs(&mut self) -> Vec<(IpNet, RouteDrift)> {
@@ -143,6 +156,8 @@ struct PrefixState {
     due_at: Instant,
     /// Set while the last check found the route present or absent as intended.
     presence_check_at: Option<Instant>,
+    /// Set from an announcement until a neighbour has the route, or the route has settled.
+    export_poll_at: Option<Instant>,
     has_failed: bool,
     was_originated: bool,
     drift_tracker: DriftTracker,
@@ -158,6 +173,7 @@ impl PrefixState {
             sent_at: now,
             due_at: now,
             presence_check_at: None,
+            export_poll_at: None,
             has_failed: false,
             was_originated: false,
             drift_tracker: DriftTracker::default(),
@@ -166,7 +182,7 @@ impl PrefixState {
     }
 
     fn wake_at(&self) -> Instant {
-        self.presence_check_at.map_or(self.due_at, |at| at.min(self.due_at))
+        self.presence_check_at.into_iter().chain(self.export_poll_at).fold(self.due_at, Ord::min)
     }
 }
 
@@ -224,6 +240,9 @@ impl ReconcilerTask {
                 Some((prefix, state)) if state.due_at <= now => {
                     self.update_or_check_prefix(*prefix, state).await;
                 }
+                Some((prefix, state)) if state.export_poll_at.is_some_and(|at| at <= now) => {
+                    self.poll_export(*prefix, state).await;
+                }
                 Some((prefix, state)) if state.wake_at() <= now => {
                     self.check_presence(*prefix, state).await;
                 }
@@ -246,6 +265,25 @@ impl ReconcilerTask {
 
     fn next_presence_check(&self) -> Option<Instant> {
         self.checks_presence.then(|| Instant::now() + self.presence_interval())
+    }
+
+    fn next_export_poll(&self) -> Instant {
+        Instant::now() + EXPORT_POLL_INTERVAL.max(MIN_PRESENCE_QUERY_GAP * self.prefix_count)
+    }
+
+    /// Publishes only a success. The full check judges everything else, once the route has settled.
+    async fn poll_export(&mut self, prefix: IpNet, state: &mut PrefixState) {
+        state.export_poll_at = None;
+        let DesiredRoute::Route(Some(route)) = &state.target else { return };
+        let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
+        let Ok(router) = self.connection.get_or_connect(deadline).await else { return };
+        let Ok(report) = router.query_exports(prefix, deadline).await else { return };
+        if report.count_peers_with_metric(route.metric) > 0 {
+            let peers = RouteStatus::from_daemon(report, &[]).peers;
+            self.status_tx.send_modify(|all| all.entry(prefix).or_default().peers = peers);
+        } else if state.sent_at.elapsed() < self.settle_time {
+            state.export_poll_at = Some(self.next_export_poll());
+        }
     }
 
     /// Brings the check of the exports forward if the route has vanished or returned.
@@ -302,10 +340,12 @@ impl ReconcilerTask {
     ) -> Result<(), RouterError> {
         let route =
             if let DesiredRoute::Route(route) = &state.target { route.clone() } else { None };
+        let is_announcement = route.is_some();
         let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
         self.connection.announce_or_withdraw(&[(prefix, route)], deadline).await?;
         (state.is_sent, state.sent_at) = (true, Instant::now());
         let is_futile = state.drift_tracker.unrepaired_drift().is_some();
+        state.export_poll_at = (is_announcement && !is_futile).then(|| self.next_export_poll());
         state.due_at =
             state.sent_at + if is_futile { EXPORT_CHECK_INTERVAL } else { POST_UPDATE_CHECK_DELAY };
         Ok(())

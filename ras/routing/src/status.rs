@@ -72,6 +72,8 @@ pub enum DiagnosticSubject {
     Drift(RouteDrift),
     /// A routing daemon may run, but has not told the state of its sessions.
     Query,
+    /// A routing daemon has a new route, and it is too early to tell whether a router gets it.
+    PendingExport,
 }
 
 impl Diagnostic {
@@ -147,6 +149,14 @@ impl fmt::Display for SessionState {
 }
 
 impl RouteStatus {
+    /// Returns true if a session is up, no peer has `metric`, and no check has judged that yet.
+    pub(crate) fn awaits_export(&self, metric: u32) -> bool {
+        let is_drift = |d: &Diagnostic| matches!(d.subject, DiagnosticSubject::Drift(_));
+        self.peers.iter().any(Peer::is_up)
+            && !self.peers.iter().any(|p| p.is_up() && p.advertised_metric == Some(metric))
+            && !self.diagnostics.iter().any(is_drift)
+    }
+
     pub(crate) fn from_bgp(
         speakers: Vec<(PeerAddress, tierce_bgp::SpeakerStatus)>,
         prefix: IpNet,

@@ -118,6 +118,10 @@ pub const ASSUMED_FSYNC_LATENCY: Duration = Duration::from_millis(2);
 /// The time limit for each command and query that contributes to a diagnostic report.
 pub const DIAGNOSTIC_QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 pub const MAX_DIAGNOSTIC_OUTPUT_BYTES: usize = 8 << 20;
+/// How long the report of a start waits for a routing daemon to send the route. It covers two
+/// checks of OSPF, which may hold a change back.
+pub const EXPORT_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
+pub const EXPORT_CONFIRMATION_INTERVAL: Duration = Duration::from_millis(50);
 /// For this many times `handover-after`, a service that clients have never reached since its start
 /// counts as a failed start, and may return to the site that it came from.
 pub const UNCONFIRMED_START_DELAYS: u32 = 3;

@@ -26,7 +26,7 @@ use crate::backend::ReloadError;
 use crate::format::{format_truncated_note, format_utc};
 use crate::health::MissingPrerequisites;
 use crate::history::History;
-use crate::limits::MAX_RETAINED_ALARMS;
+use crate::limits::{EXPORT_CONFIRMATION_INTERVAL, MAX_RETAINED_ALARMS};
 use crate::runner::RunnerHandle;
 use crate::shared_services::SharedService;
 use tierce_handover::{HandoverCause, LastHandover};
@@ -269,6 +269,18 @@ impl AgentContext {
     pub(crate) async fn local_fault(&self, ticket: &str) -> Option<Fault> {
         let status = self.runner.ticket_status(ticket).await?;
         crate::health::local_ticket_fault(&status, self.state().missing_prerequisites.get(ticket))
+    }
+
+    pub(crate) async fn has_pending_export(&self, ticket: &str) -> bool {
+        let status = self.runner.ticket_status(ticket).await;
+        status.is_some_and(|s| s.is_active() && crate::routes::has_pending_export(&s.routes))
+    }
+
+    /// Waits until each new route of `ticket` has reached a router, or is known not to.
+    pub(crate) async fn wait_for_export(&self, ticket: &str) {
+        while self.has_pending_export(ticket).await {
+            tokio::time::sleep(EXPORT_CONFIRMATION_INTERVAL).await;
+        }
     }
 
     /// Returns true if the runner must be sent the list, because it has changed since it was last

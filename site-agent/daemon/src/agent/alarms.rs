@@ -4,16 +4,46 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tierce_ticket::command::{Command, CommandOutcome};
-use tierce_ticket::ids::{TicketId, TicketName};
+use tierce_ticket::ids::{Term, TicketId, TicketName};
 use tierce_ticket::member::Alarm;
 use tierce_ticket::report::{Fault, StartReport, TicketUpdate};
 use tokio::sync::mpsc;
 
 use super::Agent;
 use crate::limits::{
-    MAX_PENDING_RECORDER_DUMPS, MAX_START_REPORT_ATTEMPTS, MEMBER_TASK_RESPONSE_TIMEOUT,
-    MIN_FREE_BYTES_FOR_DUMP,
+    EXPORT_CONFIRMATION_TIMEOUT, MAX_PENDING_RECORDER_DUMPS, MAX_START_REPORT_ATTEMPTS,
+    MEMBER_TASK_RESPONSE_TIMEOUT, MIN_FREE_BYTES_FOR_DUMP,
 };
+use crate::shared::AgentContext;
+
+/// Records that the start under `term` has failed, although the service runs. That record outlasts
+/// the ticket's departure, until a start succeeds or an operator resumes the ticket. `reason` must
+/// be redacted.
+pub(super) async fn record_failed_start(
+    shared: &AgentContext,
+    (ticket, term): (TicketId, Term),
+    reason: &str,
+) {
+    let Ok(name) = shared.ticket_name(ticket).parse::<TicketName>() else { return };
+    let report = StartReport::failed(term, reason);
+    shared.state().start_reports.insert(ticket, report.clone());
+    publish_start_update(shared, &name, TicketUpdate::Start(Some(report))).await;
+}
+
+async fn publish_start_update(shared: &AgentContext, name: &TicketName, update: TicketUpdate) {
+    let command = Command::from_ticket_update(name, &shared.member_name, update);
+    for _ in 0..MAX_START_REPORT_ATTEMPTS {
+        let outcome = shared.member.execute_command(command.clone()).await;
+        if matches!(outcome, CommandOutcome::Done { .. }) {
+            break;
+        }
+        tracing::warn!(
+            ticket = %name,
+            reason = %outcome,
+            "cannot report the start result to the other sites"
+        );
+    }
+}
 
 /// The task dumps the flight recorder once per request, one dump at a time. Failures come in
 /// bursts, and concurrent dumps would use more memory than the rest of the agent.
@@ -96,34 +126,28 @@ impl Agent {
         }
         self.grants_awaiting_start_report.remove(&ticket);
         let Ok(name) = self.shared.ticket_name(ticket).parse::<TicketName>() else { return };
-        let result = TicketUpdate::Start(Some(report.clone()));
         let (shared, permits) = (self.shared.clone(), self.ledger_command_permits.clone());
-        let mut redactor = self.redactor.clone();
+        let (mut redactor, report) = (self.redactor.clone(), report.clone());
         tokio::spawn(async move {
+            if report.result.is_ok() {
+                let export = shared.wait_for_export(name.as_str());
+                let _ = tokio::time::timeout(EXPORT_CONFIRMATION_TIMEOUT, export).await;
+            }
             let Ok(_permit) = permits.acquire_owned().await else { return };
             // If clients cannot reach the service, publish that fault before the start result.
             // Otherwise an operator's command that waits for the start would report success.
-            let unreachable =
-                shared.local_fault(name.as_str()).await.filter(Fault::cuts_off_clients);
-            let unreachable = unreachable.map(|f| {
-                f.redacted_for_ledger(|reason| {
+            let fault = shared.local_fault(name.as_str()).await;
+            if let Some(fault) = fault.filter(Fault::cuts_off_clients) {
+                let fault = fault.redacted_for_ledger(|reason| {
                     crate::report::redact_fault(Arc::make_mut(&mut redactor), reason)
-                })
-            });
-            let unreachable = unreachable.map(|fault| TicketUpdate::Fault(Some(fault)));
-            for update in unreachable.into_iter().chain([result]) {
-                let command = Command::from_ticket_update(&name, &shared.member_name, update);
-                for _ in 0..MAX_START_REPORT_ATTEMPTS {
-                    let outcome = shared.member.execute_command(command.clone()).await;
-                    if matches!(outcome, CommandOutcome::Done { .. }) {
-                        break;
-                    }
-                    tracing::warn!(
-                        ticket = %name,
-                        reason = %outcome,
-                        "cannot report the start result to the other sites"
-                    );
-                }
+                });
+                publish_start_update(&shared, &name, TicketUpdate::Fault(Some(fault))).await;
+            }
+            // A success must not overwrite a failure that has been found meanwhile.
+            let is_outdated = report.result.is_ok()
+                && shared.state().start_reports.get(&ticket).is_some_and(|r| r.result.is_err());
+            if !is_outdated {
+                publish_start_update(&shared, &name, TicketUpdate::Start(Some(report))).await;
             }
         });
     }

@@ -30,6 +30,7 @@ use crate::limits::{
     UNCONFIRMED_START_DELAYS,
 };
 use crate::report::{cached_redactor, redact_fault};
+use crate::routes::has_pending_export;
 use crate::samba;
 use crate::shared::AgentContext;
 use crate::snapshot::MemberSnapshot;
@@ -125,8 +126,8 @@ async fn publish_lapses(shared: &AgentContext) {
     }
 }
 
-/// Removes from `pending_reachability` each service that started before `observed_at` and has no
-/// fault that cuts off its clients, or whose start is long past.
+/// Removes from `pending_reachability` each service that started before `observed_at` and that
+/// clients can reach, or whose start is long past.
 fn mark_services_reachable(shared: &AgentContext, context: &AgentSnapshot, observed_at: Instant) {
     let state = &mut *shared.state();
     state.pending_reachability.retain(|id, start| {
@@ -134,7 +135,9 @@ fn mark_services_reachable(shared: &AgentContext, context: &AgentSnapshot, obser
             let is_recent = |ticket: &tierce_config::TicketConfig| {
                 start.started_at.elapsed() < ticket.handover_delay() * UNCONFIRMED_START_DELAYS
             };
-            context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
+            let status = context.local.runner.tickets.get(name);
+            (context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
+                || status.is_some_and(|status| has_pending_export(&status.routes)))
                 && context.config.ticket(name).is_some_and(is_recent)
         };
         observed_at < start.started_at || state.ticket_names.get(id).is_some_and(is_unreachable)

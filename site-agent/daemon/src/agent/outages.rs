@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tierce_api::check::Check;
 use tierce_cluster::observation::tickets::UnrecoverableReason;
@@ -15,6 +16,7 @@ use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::report::Fault;
 use tokio::sync::Semaphore;
 
+use super::alarms::record_failed_start;
 use super::probes::ProbeTasks;
 use super::start_failure::{add_site_reports, request_handover};
 use crate::limits::{MAX_LEDGER_COMMANDS_IN_FLIGHT, MAX_TICKETS_SHOWING_ELIGIBILITY};
@@ -87,6 +89,10 @@ impl OutageMonitor {
                     tokio::spawn(async move {
                         let _permit = PERMITS.acquire().await;
                         let reason = reason.as_deref().unwrap_or("move-on-remote-probes is set");
+                        // A standby cannot see this fault, so nothing else would remember it.
+                        if cause == HandoverCause::RouteNotExported {
+                            record_failed_start(&shared, (id, term), reason).await;
+                        }
                         request_handover(&shared, (id, term), cause, reason, decision).await;
                     });
                 }
@@ -147,17 +153,22 @@ impl OutageMonitor {
             if tracker.is_none() && !(is_holder && outage.is_some()) && !moves_on_remote_probes {
                 return None;
             }
+            let moved_from = start.and_then(|start| start.moved_from.clone());
             let observation = OutageObservation {
                 outage,
                 delay: match outage {
                     Some((_, HandoverCause::HandlerFailed)) => handler_delay(config),
+                    // Two checks have confirmed it, and waiting does not change a filter.
+                    Some((_, HandoverCause::RouteNotExported)) if moved_from.is_some() => {
+                        Duration::ZERO
+                    }
                     _ => config.handover_delay(),
                 },
                 recovery_time: recovery_time(config),
                 is_start_unconfirmed: start.is_some(),
                 moves_on_remote_probes,
                 context: HandoverContext {
-                    moved_from: start.and_then(|start| start.moved_from.clone()),
+                    moved_from,
                     last_handover: state.last_handovers.get(id).copied(),
                     stops_on_lease_expiry: status.is_some_and(|s| s.stops_on_lease_expiry),
                     ..HandoverContext::default()

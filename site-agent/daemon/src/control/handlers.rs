@@ -107,15 +107,8 @@ impl Handler for RequestContext<'_> {
                 self.revoke_and_wait(command, ticket, wait_ms).await
             }
             ControlOp::Move { name: ticket, to, note, wait_ms } => {
-                let (ticket, to) = (parse_name(&ticket)?, parse_name(&to)?);
-                self.reject_blocked_handover(&ticket, Some(&to), wait_ms).await?;
-                let notify_at = Box::pin(self.test_name_servers(&ticket, &to, wait_ms)).await?;
-                Box::pin(self.prepare_move(&ticket, &to, wait_ms)).await?;
-                self.wait_for_notify_delay(notify_at).await;
-                Box::pin(self.reject_target_with_broken_endpoints(&ticket, &to, wait_ms)).await?;
-                let success = self.move_ticket(ticket.clone(), to, note, wait_ms).await?;
-                self.wait_for_former_primary(&ticket, wait_ms).await;
-                Ok(success)
+                self.check_and_move_ticket(parse_name(&ticket)?, parse_name(&to)?, note, wait_ms)
+                    .await
             }
             ControlOp::ForceMove { name: ticket, to, note, wait_ms } => {
                 self.move_ticket(parse_name(&ticket)?, parse_name(&to)?, note, wait_ms).await

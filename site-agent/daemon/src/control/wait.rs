@@ -17,7 +17,7 @@ use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketName};
 use tierce_ticket::registry::{Ownership, Ticket, TicketChange};
 use tierce_ticket::report::StartReport;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::response::{self, RequestError, exit_code};
 use crate::format::{format_duration, saturating_millis};
@@ -85,6 +85,17 @@ pub(super) async fn wait_for_goal(
             .as_ref()
             .and_then(|ticket| target_site_start_report(shared, ticket, &goal));
         let mut status = evaluate_goal(&facts, &goal, name, start_report.as_ref());
+        // Another site publishes its start only after this wait.
+        if matches!(status, GoalStatus::Reached { .. })
+            && matches!(&goal, CommandGoal::Running { site, .. } if *site == shared.member_name)
+            && shared.has_pending_export(name.as_str()).await
+        {
+            let export = shared.wait_for_export(name.as_str());
+            if timeout_at(next_progress_at.min(deadline), export).await.is_ok() {
+                continue;
+            }
+            status = GoalStatus::Pending(format!("{name} runs, but no router has its route yet"));
+        }
         if matches!(status, GoalStatus::Reached { .. })
             && let Some(reason) = unreachable_reason(shared, &facts, &goal).await
         {

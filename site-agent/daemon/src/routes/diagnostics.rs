@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 const BFD_CHECK_NAME: &str = "BFD";
 const DELAY_CHECK_NAME: &str = "delay";
+const PENDING_EXPORT_CHECK_NAME: &str = "export";
 
 fn describe_speaker(route: &RouteConfig) -> String {
     match route {
@@ -50,6 +51,7 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         DiagnosticSubject::Peer(peer) => peer,
         DiagnosticSubject::Bfd => BFD_CHECK_NAME,
         DiagnosticSubject::Daemon(PreflightCheck::AnnouncementDelay) => DELAY_CHECK_NAME,
+        DiagnosticSubject::PendingExport => PENDING_EXPORT_CHECK_NAME,
         DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) | DiagnosticSubject::Query => {
             "routing daemon"
         }
@@ -78,6 +80,12 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
 pub(crate) fn describe_slow_announcement(route: &RouteView) -> Option<String> {
     let mut checks = route.checks.iter().filter(|check| check.name == DELAY_CHECK_NAME);
     checks.find_map(Check::failure).map(|finding| finding.text.clone())
+}
+
+/// Returns true while it is unknown whether a routing daemon's filters let a new route pass.
+pub(crate) fn has_pending_export(routes: &[RouteView]) -> bool {
+    let mut checks = routes.iter().flat_map(|route| &route.checks);
+    checks.any(|check| check.name == PENDING_EXPORT_CHECK_NAME)
 }
 
 /// Returns one warning for each router whose BFD stays down. That is no fault, because the routes

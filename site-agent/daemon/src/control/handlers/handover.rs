@@ -146,7 +146,7 @@ impl RequestContext<'_> {
 
     /// Has `to` test its endpoints now, and refuses the move if clients would not reach it.
     /// Without a link to `to`, the move relies on its reports.
-    pub(super) async fn reject_target_with_broken_endpoints(
+    async fn reject_target_with_broken_endpoints(
         &self,
         name: &TicketName,
         to: &MemberName,
@@ -252,6 +252,24 @@ impl RequestContext<'_> {
             t.and_then(Ticket::holder).map(|grant| (grant.site.clone(), grant.term))
         });
         read.await.flatten()
+    }
+
+    /// Moves the ticket unless a check finds that clients would lose the service.
+    pub(super) async fn check_and_move_ticket(
+        &self,
+        name: TicketName,
+        to: MemberName,
+        note: String,
+        wait_ms: u64,
+    ) -> HandlerResult {
+        self.reject_blocked_handover(&name, Some(&to), wait_ms).await?;
+        let notify_at = Box::pin(self.test_name_servers(&name, &to, wait_ms)).await?;
+        Box::pin(self.prepare_move(&name, &to, wait_ms)).await?;
+        self.wait_for_notify_delay(notify_at).await;
+        Box::pin(self.reject_target_with_broken_endpoints(&name, &to, wait_ms)).await?;
+        let success = self.move_ticket(name.clone(), to, note, wait_ms).await?;
+        self.wait_for_former_primary(&name, wait_ms).await;
+        Ok(success)
     }
 
     pub(super) async fn move_ticket(

@@ -361,10 +361,11 @@ impl ReconcilerTask {
         let report = router.query_exports(prefix, deadline).await?;
         let is_originated = router.originates(prefix, deadline).await?;
         let findings = router.preflight(prefix, Instant::now() + DAEMON_REQUEST_TIMEOUT).await?;
-        state.due_at = Instant::now() + EXPORT_CHECK_INTERVAL;
-        if let DesiredRoute::Route(route) = &state.target
-            && state.sent_at.elapsed() >= self.settle_time
-        {
+        let (now, settles_at) = (Instant::now(), state.sent_at + self.settle_time);
+        state.due_at = now + EXPORT_CHECK_INTERVAL;
+        if now < settles_at {
+            state.due_at = state.due_at.min(settles_at);
+        } else if let DesiredRoute::Route(route) = &state.target {
             let metric = route.as_ref().map(|route| route.metric);
             match state.drift_tracker.record_check(metric, &report, is_originated) {
                 DriftVerdict::NoAction => {}

@@ -19,18 +19,19 @@ use tierce_ticket::report::{
 use tierce_trace::Redactor;
 use tokio::time::{sleep, timeout};
 
-use super::outages::{OutageMonitor, OutageReports};
+use super::outages::{OutageMonitor, OutageReports, has_unexported_route};
 use crate::address_claims::{address_owners, find_rival_claims};
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
 use crate::endpoint_report::{EndpointReports, find_missing_endpoints, find_site_specific_names};
 use crate::health::{self};
 use crate::limits::{
-    HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
-    UNCONFIRMED_START_DELAYS,
+    EXPORT_CONFIRMATION_TIMEOUT, HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
+    MIN_HEALTH_PUBLISH_INTERVAL, UNCONFIRMED_START_DELAYS,
 };
 use crate::report::{cached_redactor, redact_fault};
 use crate::routes::has_pending_export;
+use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::samba;
 use crate::shared::AgentContext;
 use crate::snapshot::MemberSnapshot;
@@ -72,6 +73,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         let observed_at = Instant::now();
         let context = AgentSnapshot::capture_with_member_state(&shared, facts).await;
         mark_services_reachable(&shared, &context, observed_at);
+        clear_recovered_start_failures(&shared, &context);
         if !Arc::ptr_eq(&config, &context.config) {
             (config, redactor) = (context.config.clone(), cached_redactor(&context.config));
         }
@@ -90,7 +92,8 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         if last_synced.as_ref() == Some(&now) {
             continue;
         }
-        let (reports, start_reports) = (now.1.clone(), shared.state().start_reports.clone());
+        let reports = now.1.clone();
+        let (start_reports, are_all_starts_confirmed) = confirmed_start_reports(&shared);
         let read = shared.member.inspect(move |member, _| {
             let start_report = |id| start_reports.get(&id).cloned();
             Some(commands_to_publish_health(
@@ -101,7 +104,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
             ))
         });
         let Some(Some(changes)) = read.await else { continue };
-        last_synced = changes.is_empty().then_some(now);
+        last_synced = (changes.is_empty() && are_all_starts_confirmed).then_some(now);
         for command in changes {
             let outcome = shared.member.execute_command(command).await;
             if !matches!(outcome, CommandOutcome::Done { .. }) {
@@ -135,13 +138,44 @@ fn mark_services_reachable(shared: &AgentContext, context: &AgentSnapshot, obser
             let is_recent = |ticket: &tierce_config::TicketConfig| {
                 start.started_at.elapsed() < ticket.handover_delay() * UNCONFIRMED_START_DELAYS
             };
-            let status = context.local.runner.tickets.get(name);
-            (context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
-                || status.is_some_and(|status| has_pending_export(&status.routes)))
+            let lacks_export = |status: &LocalTicketStatus| {
+                start.started_at.elapsed() < EXPORT_CONFIRMATION_TIMEOUT
+                    && (has_pending_export(&status.routes) || has_unexported_route(status))
+            };
+            context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
                 && context.config.ticket(name).is_some_and(is_recent)
+                || context.local.runner.tickets.get(name).is_some_and(lacks_export)
         };
         observed_at < start.started_at || state.ticket_names.get(id).is_some_and(is_unreachable)
     });
+}
+
+/// A start that has failed only for its route counts as a success if the ticket has stayed, and
+/// clients reach the service by now.
+fn clear_recovered_start_failures(shared: &AgentContext, context: &AgentSnapshot) {
+    let state = &mut *shared.state();
+    for (id, report) in state.start_reports.iter_mut().filter(|(_, r)| r.result.is_err()) {
+        if let Some(name) = state.ticket_names.get(id)
+            && let Some(status) = context.local.runner.tickets.get(name)
+            && (status.phase, status.term) == (RunPhase::Running, report.term)
+            && !state.ticket_failures.contains_key(id)
+            && !context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
+            && let Some(duration) =
+                state.start_stop_stats.get(id).and_then(|s| s.last_start_duration)
+        {
+            report.result = Ok(duration);
+        }
+    }
+}
+
+/// Returns the reports of the starts that have failed or are known to serve clients, and whether
+/// that is all of them.
+fn confirmed_start_reports(shared: &AgentContext) -> (BTreeMap<TicketId, StartReport>, bool) {
+    let state = shared.state();
+    let mut reports = state.start_reports.clone();
+    reports.retain(|id, r| r.result.is_err() || !state.pending_reachability.contains_key(id));
+    let is_complete = reports.len() == state.start_reports.len();
+    (reports, is_complete)
 }
 
 fn redactor_for_site(base_redactor: &Redactor, context: &AgentSnapshot) -> Redactor {

@@ -21,6 +21,7 @@ use super::probes::ProbeTasks;
 use super::start_failure::{add_site_reports, request_handover};
 use crate::limits::{MAX_LEDGER_COMMANDS_IN_FLIGHT, MAX_TICKETS_SHOWING_ELIGIBILITY};
 use crate::outage_timing::{handler_delay, recovery_time};
+use crate::routes::describe_slow_announcement;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::AgentContext;
 use crate::view::AgentSnapshot;
@@ -80,17 +81,18 @@ impl OutageMonitor {
                 };
                 batch.into_iter().filter_map(step).collect::<Vec<_>>()
             });
-            for (TrackedTicket { id, name, tracker, reason, .. }, term, decision) in
+            for (TrackedTicket { id, name, tracker, observation, reason }, term, decision) in
                 steps.await.unwrap_or_default()
             {
                 if let Some((cause, decision)) = decision {
                     static PERMITS: Semaphore = Semaphore::const_new(MAX_LEDGER_COMMANDS_IN_FLIGHT);
                     let (shared, reason) = (shared.clone(), reason.as_deref().map(&mut redact));
+                    let is_start_unconfirmed = observation.is_start_unconfirmed;
                     tokio::spawn(async move {
                         let _permit = PERMITS.acquire().await;
                         let reason = reason.as_deref().unwrap_or("move-on-remote-probes is set");
                         // A standby cannot see this fault, so nothing else would remember it.
-                        if cause == HandoverCause::RouteNotExported {
+                        if cause == HandoverCause::RouteNotExported && is_start_unconfirmed {
                             record_failed_start(&shared, (id, term), reason).await;
                         }
                         request_handover(&shared, (id, term), cause, reason, decision).await;
@@ -159,7 +161,9 @@ impl OutageMonitor {
                 delay: match outage {
                     Some((_, HandoverCause::HandlerFailed)) => handler_delay(config),
                     // Two checks have confirmed it, and waiting does not change a filter.
-                    Some((_, HandoverCause::RouteNotExported)) if moved_from.is_some() => {
+                    Some((_, HandoverCause::RouteNotExported))
+                        if moved_from.is_some() && !status.is_some_and(has_slow_announcement) =>
+                    {
                         Duration::ZERO
                     }
                     _ => config.handover_delay(),
@@ -186,7 +190,11 @@ fn describe_failed_handler(status: &LocalTicketStatus) -> Option<String> {
     status.failed_handler.as_ref().map(|name| format!("the gate handler {name} fails"))
 }
 
-fn has_unexported_route(status: &LocalTicketStatus) -> bool {
+fn has_slow_announcement(status: &LocalTicketStatus) -> bool {
+    status.routes.iter().any(|route| describe_slow_announcement(route).is_some())
+}
+
+pub(super) fn has_unexported_route(status: &LocalTicketStatus) -> bool {
     let mut failures = status.routes.iter().flat_map(|r| &r.checks).filter_map(Check::failure);
     failures.any(|finding| finding.cause == Cause::Unreachable)
 }

@@ -279,6 +279,10 @@ impl ReconcilerTask {
         let Ok(router) = self.connection.get_or_connect(deadline).await else { return };
         let Ok(report) = router.query_exports(prefix, deadline).await else { return };
         if report.count_peers_with_metric(route.metric) > 0 {
+            let verdict = state.drift_tracker.record_check(Some(route.metric), &report, true);
+            if let DriftVerdict::Repaired(drift) = verdict {
+                let _ = self.repair_tx.try_send((prefix, drift));
+            }
             let peers = RouteStatus::from_daemon(report, &[]).peers;
             self.status_tx.send_modify(|all| all.entry(prefix).or_default().peers = peers);
         } else if state.sent_at.elapsed() < self.settle_time {

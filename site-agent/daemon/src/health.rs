@@ -170,7 +170,7 @@ fn describe_failed_route_check(status: &LocalTicketStatus) -> Option<String> {
 
 /// Returns `None` as long as one router session is up, unless no router gets the route. Also
 /// returns `None` if a routing daemon has only failed to answer, because its sessions may be up.
-fn route_failure_reason(route: &RouteView) -> Option<String> {
+pub(crate) fn route_failure_reason(route: &RouteView) -> Option<String> {
     let mut failures = route.checks.iter().filter_map(Check::failure);
     if route.peers.iter().any(|peer| peer.up) {
         return failures.find(|f| f.cause == Cause::Unreachable).map(|f| f.text.clone());

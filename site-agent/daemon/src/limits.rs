@@ -122,6 +122,9 @@ pub const MAX_DIAGNOSTIC_OUTPUT_BYTES: usize = 8 << 20;
 /// checks of OSPF, which may hold a change back.
 pub const EXPORT_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
 pub const EXPORT_CONFIRMATION_INTERVAL: Duration = Duration::from_millis(50);
+/// A router may answer a new route by ending the session. The loss of all sessions this soon after
+/// a move undoes the move at once.
+pub const ROUTE_REJECTION_WINDOW: Duration = Duration::from_secs(2);
 /// For this many times `handover-after`, a service that clients have never reached since its start
 /// counts as a failed start, and may return to the site that it came from.
 pub const UNCONFIRMED_START_DELAYS: u32 = 3;

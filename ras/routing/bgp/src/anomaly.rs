@@ -237,6 +237,9 @@ pub fn suggest_remedy(reason: &DownReason) -> &'static str {
         Notification::ADMIN_SHUTDOWN => {
             "the neighbour is shut down on the router: turn it on there"
         }
+        Notification::MAX_PREFIXES_REACHED => {
+            "raise the neighbour's prefix limit on the router, and reset the session there"
+        }
         Notification::CONNECTION_REJECTED => "add this host as a neighbour on the router",
         Notification::CONNECTION_COLLISION => {
             "another program on this host peers with the router: stop one of the two"

@@ -626,7 +626,14 @@ impl SpeakerDriver {
             }
             status.advertised_routes = advertised;
             if let Some(reason) = down_reason {
-                status.last_down_reason = Some(reason);
+                // A router that has shut a neighbour closes its next connections without a word.
+                let is_still_shut = reason == DownReason::ConnectionLost
+                    && established.is_none()
+                    && status.negotiated_params.is_none()
+                    && status.last_down_reason.as_ref().is_some_and(DownReason::is_shut_by_peer);
+                if !is_still_shut {
+                    status.last_down_reason = Some(reason);
+                }
                 status.negotiated_params = None;
             }
             if state == SpeakerState::Established && established.is_some() {

@@ -88,6 +88,15 @@ pub enum DownReason {
     BfdDown,
 }
 
+impl DownReason {
+    /// Returns true if the peer usually refuses the session from now on, until its operator acts.
+    pub(crate) fn is_shut_by_peer(&self) -> bool {
+        let Self::NotificationReceived(notification) = self else { return false };
+        [Notification::MAX_PREFIXES_REACHED, Notification::ADMIN_SHUTDOWN]
+            .contains(&(notification.code, notification.subcode))
+    }
+}
+
 impl fmt::Display for DownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

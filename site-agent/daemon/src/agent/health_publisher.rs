@@ -19,7 +19,7 @@ use tierce_ticket::report::{
 use tierce_trace::Redactor;
 use tokio::time::{sleep, timeout};
 
-use super::outages::{OutageMonitor, OutageReports, has_unexported_route};
+use super::outages::{OutageMonitor, OutageReports, has_broken_route};
 use crate::address_claims::{address_owners, find_rival_claims};
 use crate::capabilities;
 use crate::data::COPY_UNFIT_PREFIX;
@@ -27,7 +27,7 @@ use crate::endpoint_report::{EndpointReports, find_missing_endpoints, find_site_
 use crate::health::{self};
 use crate::limits::{
     EXPORT_CONFIRMATION_TIMEOUT, HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
-    MIN_HEALTH_PUBLISH_INTERVAL, UNCONFIRMED_START_DELAYS,
+    MIN_HEALTH_PUBLISH_INTERVAL, ROUTE_REJECTION_WINDOW, UNCONFIRMED_START_DELAYS,
 };
 use crate::report::{cached_redactor, redact_fault};
 use crate::routes::has_pending_export;
@@ -138,13 +138,17 @@ fn mark_services_reachable(shared: &AgentContext, context: &AgentSnapshot, obser
             let is_recent = |ticket: &tierce_config::TicketConfig| {
                 start.started_at.elapsed() < ticket.handover_delay() * UNCONFIRMED_START_DELAYS
             };
-            let lacks_export = |status: &LocalTicketStatus| {
-                start.started_at.elapsed() < EXPORT_CONFIRMATION_TIMEOUT
-                    && (has_pending_export(&status.routes) || has_unexported_route(status))
+            let has_unconfirmed_route = |status: &LocalTicketStatus| {
+                let age = observed_at.saturating_duration_since(start.started_at);
+                age < ROUTE_REJECTION_WINDOW
+                    && start.moved_from.is_some()
+                    && !status.routes.is_empty()
+                    || age < EXPORT_CONFIRMATION_TIMEOUT
+                        && (has_pending_export(&status.routes) || has_broken_route(status))
             };
             context.local.ticket_faults.get(name).is_some_and(Fault::cuts_off_clients)
                 && context.config.ticket(name).is_some_and(is_recent)
-                || context.local.runner.tickets.get(name).is_some_and(lacks_export)
+                || context.local.runner.tickets.get(name).is_some_and(has_unconfirmed_route)
         };
         observed_at < start.started_at || state.ticket_names.get(id).is_some_and(is_unreachable)
     });

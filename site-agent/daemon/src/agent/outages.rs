@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use super::alarms::record_failed_start;
 use super::probes::ProbeTasks;
 use super::start_failure::{add_site_reports, request_handover};
+use crate::health::route_failure_reason;
 use crate::limits::{MAX_LEDGER_COMMANDS_IN_FLIGHT, MAX_TICKETS_SHOWING_ELIGIBILITY};
 use crate::outage_timing::{handler_delay, recovery_time};
 use crate::routes::describe_slow_announcement;
@@ -160,10 +161,8 @@ impl OutageMonitor {
                 outage,
                 delay: match outage {
                     Some((_, HandoverCause::HandlerFailed)) => handler_delay(config),
-                    // Two checks have confirmed it, and waiting does not change a filter.
-                    Some((_, HandoverCause::RouteNotExported))
-                        if moved_from.is_some() && !status.is_some_and(has_slow_announcement) =>
-                    {
+                    // The move has broken the route, and the previous holder's was working.
+                    _ if moved_from.is_some() && status.is_some_and(has_broken_route) => {
                         Duration::ZERO
                     }
                     _ => config.handover_delay(),
@@ -190,11 +189,14 @@ fn describe_failed_handler(status: &LocalTicketStatus) -> Option<String> {
     status.failed_handler.as_ref().map(|name| format!("the gate handler {name} fails"))
 }
 
-fn has_slow_announcement(status: &LocalTicketStatus) -> bool {
-    status.routes.iter().any(|route| describe_slow_announcement(route).is_some())
+/// Leaves out a route that is known to be slow, because it may still arrive.
+pub(super) fn has_broken_route(status: &LocalTicketStatus) -> bool {
+    status.routes.iter().any(|route| {
+        route_failure_reason(route).is_some() && describe_slow_announcement(route).is_none()
+    })
 }
 
-pub(super) fn has_unexported_route(status: &LocalTicketStatus) -> bool {
+fn has_unexported_route(status: &LocalTicketStatus) -> bool {
     let mut failures = status.routes.iter().flat_map(|r| &r.checks).filter_map(Check::failure);
     failures.any(|finding| finding.cause == Cause::Unreachable)
 }

@@ -1,43 +1,113 @@
-//! Restores an interface's static IPv4 routes, which the kernel deletes with its last IPv4 address.
+//! Restores the static IPv4 routes that the kernel deletes with an address: those that have it as
+//! their source, and those of an interface whose last IPv4 address it is.
 //!
-//! A loopback address on the interface would keep them too. But it would become the interface's
-//! first address, to which NAT's `REDIRECT` sends its clients.
+//! A loopback address on the interface would keep the latter too. But it would become the
+//! interface's first address, to which NAT's `REDIRECT` sends its clients.
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use libc::{RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY, RTA_TABLE};
+use libc::{
+    RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY, RTA_TABLE,
+};
 use tierce_sys::clock::monotonic;
 
 use super::{AssignedAddress, Link, VipManager};
 use crate::netlink::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket, find_attr,
-    parse_attrs,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket,
+    find_attr, parse_attrs,
 };
 
 const RTA_VIA: u16 = 18;
 const RTNH_F_ONLINK: u32 = 4;
-const RESTORED_ATTRIBUTES: [u16; 8] =
-    [RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_VIA, RTA_PRIORITY, RTA_PREFSRC, RTA_METRICS, RTA_TABLE];
+const RTPROT_DHCP: u8 = 16;
+const RESTORED_ATTRIBUTES: [u16; 7] =
+    [RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_VIA, RTA_MULTIPATH, RTA_METRICS, RTA_TABLE];
 /// One listing thus serves all addresses of a stop.
 const MAX_LISTING_AGE: Duration = Duration::from_millis(200);
 
+#[derive(Clone, Debug)]
 pub(super) struct StaticRoute {
     /// `struct rtmsg`, which ends with four bytes of flags.
     header: [u8; 12],
     attributes: Vec<u8>,
+    source: Option<Ipv4Addr>,
+    metric: u32,
+    /// The kernel may have kept the original or made its own, so this must not become a second one.
+    is_substitute: bool,
 }
 
-/// The addresses that the last deletions have left.
+impl StaticRoute {
+    /// Leaves out the routes of routing daemons, which restore their own.
+    fn parse(body: &[u8]) -> Option<Self> {
+        let (&(mut header), attributes) = body.split_first_chunk::<12>()?;
+        let [_, _, _, _, _, protocol, _, kind, flags @ ..] = header;
+        let is_subnet_route = protocol == libc::RTPROT_KERNEL && kind == libc::RTN_UNICAST;
+        let is_static = [libc::RTPROT_BOOT, libc::RTPROT_STATIC, RTPROT_DHCP].contains(&protocol);
+        if !is_subnet_route && !is_static {
+            return None;
+        }
+        // Only the kernel may set flags such as `linkdown`.
+        header[8..].copy_from_slice(&(u32::from_ne_bytes(flags) & RTNH_F_ONLINK).to_ne_bytes());
+        Some(Self {
+            header,
+            attributes: attributes.to_vec(),
+            source: find_word(attributes, RTA_PREFSRC).map(Ipv4Addr::from),
+            metric: find_word(attributes, RTA_PRIORITY).map_or(0, u32::from_ne_bytes),
+            is_substitute: false,
+        })
+    }
+
+    fn prefix_len(&self) -> u8 {
+        self.header[1]
+    }
+
+    fn protocol(&self) -> u8 {
+        self.header[5]
+    }
+
+    fn scope(&self) -> u8 {
+        self.header[6]
+    }
+
+    fn link_index(&self) -> Option<u32> {
+        find_word(&self.attributes, RTA_OIF).map(u32::from_ne_bytes)
+    }
+
+    /// Returns the route without its source, or `None` if it belongs to that address alone.
+    fn into_substitute(mut self, remaining: &[AssignedAddress]) -> Option<Self> {
+        let network = u32::from_be_bytes(find_word(&self.attributes, RTA_DST).unwrap_or_default());
+        let host_bits = 32_u32.checked_sub(self.prefix_len().into())?;
+        let subnet = self.link_index().map(|i| (i, host_bits, u64::from(network) >> host_bits));
+        let owner = remaining.iter().find(|a| subnet.is_some() && a.ipv4_subnet() == subnet);
+        (self.source, self.is_substitute) = (None, true);
+        match owner.map(|address| address.ip) {
+            Some(IpAddr::V4(own)) => self.source = Some(own),
+            _ if self.protocol() == libc::RTPROT_KERNEL => return None,
+            // A script may add such a route at each start, which fails if its metric is taken.
+            _ if self.prefix_len() > 0 => self.metric = self.metric.saturating_add(1),
+            _ => {}
+        }
+        Some(self)
+    }
+}
+
+fn find_word(attributes: &[u8], kind: u16) -> Option<[u8; 4]> {
+    find_attr(attributes, kind)?.try_into().ok()
+}
+
+/// The addresses and routes that the last deletions have left.
 #[derive(Debug)]
 pub(super) struct AddressListing {
     addresses: Vec<AssignedAddress>,
+    routes: Vec<StaticRoute>,
     expires_at: Duration,
 }
 
 impl VipManager {
-    /// Returns the routes that would go with this IPv4 address. Call it just before the deletion.
+    /// Returns what replaces the routes that would go with this IPv4 address. Call it just before
+    /// the deletion.
     pub(super) fn find_endangered_routes(
         &mut self,
         link: Link,
@@ -46,41 +116,71 @@ impl VipManager {
     ) -> Vec<StaticRoute> {
         let recent = self.address_listing.take().filter(|listing| monotonic() < listing.expires_at);
         let Some(mut listing) = recent.or_else(|| {
-            let addresses = self.list_addresses().ok()?;
-            Some(AddressListing { addresses, expires_at: monotonic() + MAX_LISTING_AGE })
+            let (addresses, routes) = (self.list_addresses().ok()?, list_static_routes());
+            Some(AddressListing { addresses, routes, expires_at: monotonic() + MAX_LISTING_AGE })
         }) else {
             return Vec::new();
         };
-        let is_target = |a: &mut AssignedAddress| {
-            a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len)
-        };
-        let was_present = listing.addresses.extract_if(.., is_target).count() > 0;
-        let is_last = !listing.addresses.iter().any(|a| a.is_on(link) && a.ip.is_ipv4());
+        let routes = listing.remove_address(link, address, prefix_len);
         self.address_listing = Some(listing);
-        if was_present && is_last { list_static_routes(link) } else { Vec::new() }
+        routes
     }
 
-    /// The kernel refuses a route that needs the deleted address, as its source or for its gateway.
+    /// The kernel refuses a route that needs the deleted address for its gateway.
     pub(super) fn restore_static_routes(&mut self, routes: &[StaticRoute]) {
-        for StaticRoute { header, attributes } in routes {
+        for route in routes {
             let seq = self.route_socket.next_seq();
             let out = &mut self.route_socket.request_buffer;
             out.clear();
-            let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
-            out.start_message(libc::RTM_NEWROUTE, flags, seq, header);
-            for (kind, payload) in parse_attrs(attributes) {
+            let exclusive = if route.is_substitute { NLM_F_EXCL } else { 0 };
+            let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | exclusive;
+            out.start_message(libc::RTM_NEWROUTE, flags, seq, &route.header);
+            for (kind, payload) in parse_attrs(&route.attributes) {
                 if RESTORED_ATTRIBUTES.contains(&kind) {
                     out.put_attr(kind, payload);
                 }
+            }
+            out.put_attr(RTA_PRIORITY, &route.metric.to_ne_bytes());
+            if let Some(source) = route.source {
+                out.put_attr(RTA_PREFSRC, &source.octets());
             }
             let _ = self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq);
         }
     }
 }
 
-/// Lists the routes to neighbours first, because a gateway may need them. Routing daemons restore
-/// their own routes.
-fn list_static_routes(link: Link) -> Vec<StaticRoute> {
+impl AddressListing {
+    /// Returns the routes to restore. Those to neighbours come first, because a gateway may need
+    /// them.
+    fn remove_address(&mut self, link: Link, address: IpAddr, prefix_len: u8) -> Vec<StaticRoute> {
+        let Self { addresses, routes, .. } = self;
+        let is_target = |a: &mut AssignedAddress| {
+            a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len)
+        };
+        if addresses.extract_if(.., is_target).count() == 0 {
+            return Vec::new();
+        }
+        let is_source_gone = addresses.iter().all(|a| a.ip != address);
+        let loses_source =
+            |route: &mut StaticRoute| is_source_gone && route.source.is_some_and(|s| s == address);
+        let lost = routes.extract_if(.., loses_source);
+        let substitutes: Vec<_> = lost.filter_map(|r| r.into_substitute(addresses)).collect();
+        let mut endangered = substitutes.clone();
+        if !addresses.iter().any(|a| a.is_on(link) && a.ip.is_ipv4()) {
+            let is_configured = |route: &&StaticRoute| {
+                route.link_index() == Some(link.index)
+                    && [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&route.protocol())
+            };
+            endangered.extend(routes.iter().filter(is_configured).cloned());
+        }
+        // The next deletion of this stop may take them away again.
+        routes.extend(substitutes);
+        endangered.sort_by_key(|route| Reverse(route.scope()));
+        endangered
+    }
+}
+
+fn list_static_routes() -> Vec<StaticRoute> {
     let mut routes = Vec::new();
     // The dump of a full Internet table is cut short, which would leave a shared socket busy.
     let Ok(mut socket) = NetlinkSocket::open(NetlinkFamily::Route) else { return routes };
@@ -88,20 +188,7 @@ fn list_static_routes(link: Link) -> Vec<StaticRoute> {
     request[0] = libc::AF_INET as u8;
     let flags = NLM_F_REQUEST | NLM_F_DUMP;
     socket.request_buffer.start_message(libc::RTM_GETROUTE, flags, seq, &request);
-    let _ = socket.dump(seq, |message| {
-        let Some((&header, attributes)) = message.body.split_first_chunk::<12>() else { return };
-        let [_, _, _, _, _, protocol, _, _, flags @ ..] = header;
-        if [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&protocol)
-            && find_attr(attributes, RTA_OIF) == Some(&link.index.to_ne_bytes())
-        {
-            let mut route = StaticRoute { header, attributes: attributes.to_vec() };
-            // Only the kernel may set flags such as `linkdown`.
-            let flags = u32::from_ne_bytes(flags) & RTNH_F_ONLINK;
-            route.header[8..].copy_from_slice(&flags.to_ne_bytes());
-            routes.push(route);
-        }
-    });
-    routes.sort_by_key(|StaticRoute { header: [_, _, _, _, _, _, scope, ..], .. }| Reverse(*scope));
+    let _ = socket.dump(seq, |message| routes.extend(StaticRoute::parse(message.body)));
     routes
 }
 
@@ -109,6 +196,36 @@ fn list_static_routes(link: Link) -> Vec<StaticRoute> {
 mod tests {
     use super::*;
     use crate::vip::test_namespace::{enter_namespace_with, run_ip};
+
+    #[test]
+    fn routes_outlast_their_source_address() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&["10.9.0.1/24"]);
+        let mut vip = VipManager::open().unwrap();
+        let link = vip.find_link("v0").unwrap();
+        run_ip("route add default via 10.9.0.254 proto dhcp");
+        for (ip, prefix_len) in [("10.8.0.100", 32), ("10.8.0.100", 24), ("10.9.0.100", 24)] {
+            vip.add_address(link, ip.parse().unwrap(), prefix_len, Duration::from_secs(50))
+                .unwrap();
+            for route in [
+                "change default via 10.9.0.254 proto dhcp",
+                "change 10.9.0.0/24 dev v0 proto kernel scope link",
+                "add 172.21.0.0/16 via 10.9.0.253",
+            ] {
+                run_ip(&format!("route {route} src {ip}"));
+            }
+            vip.delete_address(link, ip.parse().unwrap(), prefix_len).unwrap();
+            let routes = run_ip("-4 route show").replace(" linkdown", "");
+            let expected = [
+                "default via 10.9.0.254 dev v0 proto dhcp",
+                "10.9.0.0/24 dev v0 proto kernel scope link src 10.9.0.1",
+                "172.21.0.0/16 via 10.9.0.253 dev v0 metric 1",
+            ];
+            assert_eq!(routes.lines().map(str::trim).collect::<Vec<_>>(), expected, "{ip}");
+        }
+    }
 
     #[test]
     fn routes_outlast_the_only_addresses_of_an_interface() {

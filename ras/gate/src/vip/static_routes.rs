@@ -20,14 +20,15 @@ use crate::netlink::{
 };
 
 const RTA_VIA: u16 = 18;
-const RTNH_F_ONLINK: u32 = 4;
+const RTNH_F_ONLINK: u8 = 4;
 const RTPROT_DHCP: u8 = 16;
-const RESTORED_ATTRIBUTES: [u16; 7] =
-    [RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_VIA, RTA_MULTIPATH, RTA_METRICS, RTA_TABLE];
+const RTA_ENCAP_TYPE: u16 = 21;
+const RTA_ENCAP: u16 = 22;
+const RESTORED_ATTRIBUTES: [u16; 8] =
+    [RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_VIA, RTA_METRICS, RTA_TABLE, RTA_ENCAP_TYPE, RTA_ENCAP];
 /// One listing thus serves all addresses of a stop.
 const MAX_LISTING_AGE: Duration = Duration::from_millis(200);
 
-#[derive(Clone, Debug)]
 pub(super) struct StaticRoute {
     /// `struct rtmsg`, which ends with four bytes of flags.
     header: [u8; 12],
@@ -49,7 +50,8 @@ impl StaticRoute {
             return None;
         }
         // Only the kernel may set flags such as `linkdown`.
-        header[8..].copy_from_slice(&(u32::from_ne_bytes(flags) & RTNH_F_ONLINK).to_ne_bytes());
+        header[8..]
+            .copy_from_slice(&(u32::from_ne_bytes(flags) & u32::from(RTNH_F_ONLINK)).to_ne_bytes());
         Some(Self {
             header,
             attributes: attributes.to_vec(),
@@ -75,33 +77,58 @@ impl StaticRoute {
         find_word(&self.attributes, RTA_OIF).map(u32::from_ne_bytes)
     }
 
-    /// Returns the route without its source, or `None` if it belongs to that address alone.
-    fn into_substitute(mut self, remaining: &[AssignedAddress]) -> Option<Self> {
+    fn is_in_main_table(&self) -> bool {
+        self.header[4] == libc::RT_TABLE_MAIN
+    }
+
+    fn has_same_destination(&self, other: &Self) -> bool {
+        let key = |route: &Self| [RTA_DST, RTA_TABLE].map(|a| find_word(&route.attributes, a));
+        self.prefix_len() == other.prefix_len() && key(self) == key(other)
+    }
+
+    /// Returns the route without its source, or `None` if the host does not need it beside its
+    /// remaining `addresses` and `routes`.
+    fn into_substitute(mut self, addresses: &[AssignedAddress], routes: &[Self]) -> Option<Self> {
         let network = u32::from_be_bytes(find_word(&self.attributes, RTA_DST).unwrap_or_default());
         let host_bits = 32_u32.checked_sub(self.prefix_len().into())?;
         let subnet = self.link_index().map(|i| (i, host_bits, u64::from(network) >> host_bits));
-        let owner = remaining.iter().find(|a| subnet.is_some() && a.ipv4_subnet() == subnet);
+        let owner = addresses.iter().find(|a| subnet.is_some() && a.ipv4_subnet() == subnet);
         (self.source, self.is_substitute) = (None, true);
         match owner.map(|address| address.ip) {
             Some(IpAddr::V4(own)) => self.source = Some(own),
             _ if self.protocol() == libc::RTPROT_KERNEL => return None,
-            // A script may add such a route at each start, which fails if its metric is taken.
-            _ if self.prefix_len() > 0 => self.metric = self.metric.saturating_add(1),
+            _ if routes.iter().any(|route| route.has_same_destination(&self)) => return None,
+            // A script may add such a route at each start, which fails if its metric is taken. In
+            // other tables, the kernel may keep the original.
+            _ if self.prefix_len() > 0 && self.is_in_main_table() => {
+                self.metric = self.metric.saturating_add(1);
+            }
             _ => {}
         }
         Some(self)
     }
 }
 
+/// Clears the flags of each `struct rtnexthop` that only the kernel may set.
+fn clear_next_hop_state(multipath: &[u8]) -> Vec<u8> {
+    let (mut next_hops, mut offset) = (multipath.to_vec(), 0);
+    while let Some([len_0, len_1, flags, ..]) = next_hops.get_mut(offset..) {
+        *flags &= RTNH_F_ONLINK;
+        offset += usize::from(u16::from_ne_bytes([*len_0, *len_1])).max(1).next_multiple_of(4);
+    }
+    next_hops
+}
+
 fn find_word(attributes: &[u8], kind: u16) -> Option<[u8; 4]> {
     find_attr(attributes, kind)?.try_into().ok()
 }
 
-/// The addresses and routes that the last deletions have left.
+/// The addresses that the last deletions have left.
 #[derive(Debug)]
 pub(super) struct AddressListing {
     addresses: Vec<AssignedAddress>,
-    routes: Vec<StaticRoute>,
+    /// The sources of the routes, if a deletion has listed them.
+    route_sources: Option<Vec<Ipv4Addr>>,
     expires_at: Duration,
 }
 
@@ -116,8 +143,9 @@ impl VipManager {
     ) -> Vec<StaticRoute> {
         let recent = self.address_listing.take().filter(|listing| monotonic() < listing.expires_at);
         let Some(mut listing) = recent.or_else(|| {
-            let (addresses, routes) = (self.list_addresses().ok()?, list_static_routes());
-            Some(AddressListing { addresses, routes, expires_at: monotonic() + MAX_LISTING_AGE })
+            let (addresses, expires_at) =
+                (self.list_addresses().ok()?, monotonic() + MAX_LISTING_AGE);
+            Some(AddressListing { addresses, route_sources: None, expires_at })
         }) else {
             return Vec::new();
         };
@@ -138,6 +166,8 @@ impl VipManager {
             for (kind, payload) in parse_attrs(&route.attributes) {
                 if RESTORED_ATTRIBUTES.contains(&kind) {
                     out.put_attr(kind, payload);
+                } else if kind == RTA_MULTIPATH {
+                    out.put_attr(kind, &clear_next_hop_state(payload));
                 }
             }
             out.put_attr(RTA_PRIORITY, &route.metric.to_ne_bytes());
@@ -153,7 +183,7 @@ impl AddressListing {
     /// Returns the routes to restore. Those to neighbours come first, because a gateway may need
     /// them.
     fn remove_address(&mut self, link: Link, address: IpAddr, prefix_len: u8) -> Vec<StaticRoute> {
-        let Self { addresses, routes, .. } = self;
+        let Self { addresses, route_sources, .. } = self;
         let is_target = |a: &mut AssignedAddress| {
             a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len)
         };
@@ -161,20 +191,22 @@ impl AddressListing {
             return Vec::new();
         }
         let is_source_gone = addresses.iter().all(|a| a.ip != address);
-        let loses_source =
-            |route: &mut StaticRoute| is_source_gone && route.source.is_some_and(|s| s == address);
-        let lost = routes.extract_if(.., loses_source);
-        let substitutes: Vec<_> = lost.filter_map(|r| r.into_substitute(addresses)).collect();
-        let mut endangered = substitutes.clone();
-        if !addresses.iter().any(|a| a.is_on(link) && a.ip.is_ipv4()) {
-            let is_configured = |route: &&StaticRoute| {
-                route.link_index() == Some(link.index)
-                    && [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&route.protocol())
-            };
-            endangered.extend(routes.iter().filter(is_configured).cloned());
+        let is_lost = |source: Ipv4Addr| is_source_gone && source == address;
+        let is_last = !addresses.iter().any(|a| a.is_on(link) && a.ip.is_ipv4());
+        if !is_last && route_sources.as_ref().is_some_and(|all| !all.iter().copied().any(is_lost)) {
+            return Vec::new();
         }
-        // The next deletion of this stop may take them away again.
-        routes.extend(substitutes);
+        let routes = list_static_routes();
+        *route_sources = Some(routes.iter().filter_map(|route| route.source).collect());
+        let (lost, routes): (Vec<_>, Vec<_>) =
+            routes.into_iter().partition(|route| route.source.is_some_and(is_lost));
+        let mut endangered: Vec<_> =
+            lost.into_iter().filter_map(|r| r.into_substitute(addresses, &routes)).collect();
+        endangered.extend(routes.into_iter().filter(|route| {
+            is_last
+                && route.link_index() == Some(link.index)
+                && [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&route.protocol())
+        }));
         endangered.sort_by_key(|route| Reverse(route.scope()));
         endangered
     }
@@ -224,6 +256,32 @@ mod tests {
                 "172.21.0.0/16 via 10.9.0.253 dev v0 metric 1",
             ];
             assert_eq!(routes.lines().map(str::trim).collect::<Vec<_>>(), expected, "{ip}");
+        }
+    }
+
+    #[test]
+    fn stop_restores_only_the_routes_that_the_host_lacks() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&["10.9.0.1/24"]);
+        run_ip("link add w0 up type veth peer name w1");
+        run_ip("address add 10.7.0.1/24 dev w0");
+        let (mut vip, ip) = (VipManager::open().unwrap(), "10.8.0.100".parse().unwrap());
+        let link = vip.find_link("v0").unwrap();
+        vip.add_address(link, ip, 32, Duration::from_secs(50)).unwrap();
+        for route in [
+            "default via 10.9.0.254 metric 100",
+            "default via 10.9.0.253 metric 10 src 10.8.0.100",
+            "172.21.0.0/16 via 10.9.0.253 table 100 src 10.8.0.100",
+            "172.22.0.0/16 src 10.8.0.100 nexthop via 10.9.0.253 nexthop via 10.7.0.253",
+        ] {
+            run_ip(&format!("route add {route}"));
+        }
+        vip.delete_address(link, ip, 32).unwrap();
+        for (selector, lines) in [("default", 1), ("table 100", 1), ("172.22.0.0/16", 3)] {
+            let routes = run_ip(&format!("-4 route show {selector}"));
+            assert_eq!(routes.lines().count(), lines, "{selector}: {routes}");
         }
     }
 

@@ -20,11 +20,13 @@ use super::alarms::record_failed_start;
 use super::probes::ProbeTasks;
 use super::start_failure::{add_site_reports, request_handover};
 use crate::health::route_failure_reason;
-use crate::limits::{MAX_LEDGER_COMMANDS_IN_FLIGHT, MAX_TICKETS_SHOWING_ELIGIBILITY};
+use crate::limits::{
+    MAX_LEDGER_COMMANDS_IN_FLIGHT, MAX_TICKETS_SHOWING_ELIGIBILITY, ROUTE_REJECTION_WINDOW,
+};
 use crate::outage_timing::{handler_delay, recovery_time};
 use crate::routes::describe_slow_announcement;
 use crate::runner::{LocalTicketStatus, RunPhase};
-use crate::shared::AgentContext;
+use crate::shared::{AgentContext, PendingReachability};
 use crate::view::AgentSnapshot;
 
 /// What this site publishes because of probes and handovers. Both maps are keyed by ticket name.
@@ -88,12 +90,12 @@ impl OutageMonitor {
                 if let Some((cause, decision)) = decision {
                     static PERMITS: Semaphore = Semaphore::const_new(MAX_LEDGER_COMMANDS_IN_FLIGHT);
                     let (shared, reason) = (shared.clone(), reason.as_deref().map(&mut redact));
-                    let is_start_unconfirmed = observation.is_start_unconfirmed;
+                    let was_moved_here = observation.context.moved_from.is_some();
                     tokio::spawn(async move {
                         let _permit = PERMITS.acquire().await;
                         let reason = reason.as_deref().unwrap_or("move-on-remote-probes is set");
                         // A standby cannot see this fault, so nothing else would remember it.
-                        if cause == HandoverCause::RouteNotExported && is_start_unconfirmed {
+                        if cause == HandoverCause::RouteNotExported && was_moved_here {
                             record_failed_start(&shared, (id, term), reason).await;
                         }
                         request_handover(&shared, (id, term), cause, reason, decision).await;
@@ -156,22 +158,18 @@ impl OutageMonitor {
             if tracker.is_none() && !(is_holder && outage.is_some()) && !moves_on_remote_probes {
                 return None;
             }
-            let moved_from = start.and_then(|start| start.moved_from.clone());
             let observation = OutageObservation {
                 outage,
                 delay: match outage {
                     Some((_, HandoverCause::HandlerFailed)) => handler_delay(config),
-                    // The move has broken the route, and the previous holder's was working.
-                    _ if moved_from.is_some() && status.is_some_and(has_broken_route) => {
-                        Duration::ZERO
-                    }
+                    _ if start.zip(status).is_some_and(has_move_broken_route) => Duration::ZERO,
                     _ => config.handover_delay(),
                 },
                 recovery_time: recovery_time(config),
                 is_start_unconfirmed: start.is_some(),
                 moves_on_remote_probes,
                 context: HandoverContext {
-                    moved_from,
+                    moved_from: start.and_then(|start| start.moved_from.clone()),
                     last_handover: state.last_handovers.get(id).copied(),
                     stops_on_lease_expiry: status.is_some_and(|s| s.stops_on_lease_expiry),
                     ..HandoverContext::default()
@@ -187,6 +185,15 @@ impl OutageMonitor {
 /// Leaves out the handler's output, because each change of the text would cost a ledger entry.
 fn describe_failed_handler(status: &LocalTicketStatus) -> Option<String> {
     status.failed_handler.as_ref().map(|name| format!("the gate handler {name} fails"))
+}
+
+/// Waiting would not help then, and the previous holder's route was working. A lost session counts
+/// only at first, because it may later be a router's restart, whose end the sites see at different
+/// times.
+fn has_move_broken_route((start, status): (&PendingReachability, &LocalTicketStatus)) -> bool {
+    start.moved_from.is_some()
+        && has_broken_route(status)
+        && (has_unexported_route(status) || start.started_at.elapsed() < 2 * ROUTE_REJECTION_WINDOW)
 }
 
 /// Leaves out a route that is known to be slow, because it may still arrive.

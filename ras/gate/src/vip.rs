@@ -183,6 +183,8 @@ pub struct VipManager {
     route_socket: NetlinkSocket,
     packet_socket: Option<OwnedFd>,
     address_listing: Option<static_routes::AddressListing>,
+    /// The static routes that have gone with an address, and cannot exist without one like it.
+    deferred_routes: Vec<static_routes::StaticRoute>,
 }
 
 impl VipManager {
@@ -197,7 +199,7 @@ impl VipManager {
             NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let packet_socket = socket(AddressFamily::Packet, SockType::Raw, flags, None).ok();
-        Ok(Self { route_socket, packet_socket, address_listing: None })
+        Ok(Self { route_socket, packet_socket, address_listing: None, deferred_routes: Vec::new() })
     }
 
     /// Looks an interface up by name.
@@ -329,6 +331,7 @@ impl VipManager {
             Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
             errno => errno_mapper("set the address")(errno),
         })?;
+        self.restore_static_routes(link, Vec::new());
         let lost_route = subnet_route.and_then(|route| self.restore_subnet_route(&route).err());
         if let (IpAddr::V6(address), 128) = (address, prefix_len) {
             // The address works even if this fails, and the next renewal tries again.
@@ -352,7 +355,8 @@ impl VipManager {
     }
 
     /// Removes the address, but no other one of its subnet, and no static route that works without
-    /// it. Succeeds if it is already absent.
+    /// it. The other static routes return with the next `add_address` that makes their gateway
+    /// reachable. Succeeds if the address is already absent.
     ///
     /// # Errors
     ///
@@ -371,7 +375,7 @@ impl VipManager {
             IpAddr::V6(_) => Vec::new(),
         };
         let result = self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None);
-        self.restore_static_routes(&routes);
+        self.restore_static_routes(link, routes);
         match result {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
             // The link has no IPv6 at all, because of a small MTU or the kernel's `ipv6.disable`.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use libc::{
     RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY, RTA_TABLE,
 };
+use nix::errno::Errno;
 use tierce_sys::clock::monotonic;
 
 use super::{AssignedAddress, Link, VipManager};
@@ -29,6 +30,7 @@ const RESTORED_ATTRIBUTES: [u16; 8] =
 /// One listing thus serves all addresses of a stop.
 const MAX_LISTING_AGE: Duration = Duration::from_millis(200);
 
+#[derive(Debug)]
 pub(super) struct StaticRoute {
     /// `struct rtmsg`, which ends with four bytes of flags.
     header: [u8; 12],
@@ -154,9 +156,12 @@ impl VipManager {
         routes
     }
 
-    /// The kernel refuses a route that needs the deleted address for its gateway.
-    pub(super) fn restore_static_routes(&mut self, routes: &[StaticRoute]) {
-        for route in routes {
+    /// Adds `routes`, and the deferred ones of `link`. Defers those whose gateway is not reachable
+    /// with the link's present addresses.
+    pub(super) fn restore_static_routes(&mut self, link: Link, mut routes: Vec<StaticRoute>) {
+        let is_on_link = |route: &mut StaticRoute| route.link_index() == Some(link.index);
+        routes.extend(self.deferred_routes.extract_if(.., is_on_link));
+        for mut route in routes {
             let seq = self.route_socket.next_seq();
             let out = &mut self.route_socket.request_buffer;
             out.clear();
@@ -174,7 +179,12 @@ impl VipManager {
             if let Some(source) = route.source {
                 out.put_attr(RTA_PREFSRC, &source.octets());
             }
-            let _ = self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq);
+            let result = self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq);
+            if result == Err(Errno::ENETUNREACH) && route.link_index() == Some(link.index) {
+                // Somebody may add another route for its destination meanwhile.
+                route.is_substitute = true;
+                self.deferred_routes.push(route);
+            }
         }
     }
 }
@@ -283,6 +293,28 @@ mod tests {
             let routes = run_ip(&format!("-4 route show {selector}"));
             assert_eq!(routes.lines().count(), lines, "{selector}: {routes}");
         }
+    }
+
+    #[test]
+    fn route_that_needs_the_address_returns_with_it() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&[]);
+        let (mut vip, ip) = (VipManager::open().unwrap(), "10.9.0.100".parse().unwrap());
+        let link = vip.find_link("v0").unwrap();
+        vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
+        run_ip("route add default via 10.9.0.254");
+        for _ in 0..2 {
+            vip.delete_address(link, ip, 24).unwrap();
+            vip.delete_address(link, ip, 24).unwrap();
+            assert_eq!(run_ip("-4 route show default"), "");
+            vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
+            assert!(run_ip("-4 route show default").starts_with("default via 10.9.0.254 dev v0"));
+        }
+        run_ip("route del default");
+        vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
+        assert_eq!(run_ip("-4 route show default"), "", "a renewal has restored it");
     }
 
     #[test]

@@ -331,7 +331,7 @@ impl VipManager {
             Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
             errno => errno_mapper("set the address")(errno),
         })?;
-        self.restore_static_routes(link, Vec::new());
+        self.restore_deferred_routes(link, address);
         let lost_route = subnet_route.and_then(|route| self.restore_subnet_route(&route).err());
         if let (IpAddr::V6(address), 128) = (address, prefix_len) {
             // The address works even if this fails, and the next renewal tries again.
@@ -355,8 +355,8 @@ impl VipManager {
     }
 
     /// Removes the address, but no other one of its subnet, and no static route that works without
-    /// it. The other static routes return with the next `add_address` that makes their gateway
-    /// reachable. Succeeds if the address is already absent.
+    /// it. The other static routes return with the next `add_address` that they need. Succeeds if
+    /// the address is already absent.
     ///
     /// # Errors
     ///
@@ -375,7 +375,7 @@ impl VipManager {
             IpAddr::V6(_) => Vec::new(),
         };
         let result = self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None);
-        self.restore_static_routes(link, routes);
+        self.restore_static_routes(routes);
         match result {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
             // The link has no IPv6 at all, because of a small MTU or the kernel's `ipv6.disable`.

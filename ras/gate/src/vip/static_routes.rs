@@ -1,6 +1,9 @@
 //! Restores the static IPv4 routes that the kernel deletes with an address: those that have it as
 //! their source, and those of an interface whose last IPv4 address it is.
 //!
+//! A route that can exist without the address returns at once. The others are deferred until the
+//! address is back, so that a move away and back leaves the host's routing as it was.
+//!
 //! A loopback address on the interface would keep the latter too. But it would become the
 //! interface's first address, to which NAT's `REDIRECT` sends its clients.
 
@@ -16,8 +19,8 @@ use tierce_sys::clock::monotonic;
 
 use super::{AssignedAddress, Link, VipManager};
 use crate::netlink::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket,
-    find_attr, parse_attrs,
+    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkFamily,
+    NetlinkSocket, find_attr, parse_attrs,
 };
 
 const RTA_VIA: u16 = 18;
@@ -30,15 +33,23 @@ const RESTORED_ATTRIBUTES: [u16; 8] =
 /// One listing thus serves all addresses of a stop.
 const MAX_LISTING_AGE: Duration = Duration::from_millis(200);
 
-#[derive(Debug)]
+/// A route's place among those with the same destination and metric. The kernel uses the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Placement {
+    First,
+    Last,
+    /// The route is a substitute, and is not needed if there is such a route.
+    Exclusive,
+}
+
+#[derive(Clone, Debug)]
 pub(super) struct StaticRoute {
     /// `struct rtmsg`, which ends with four bytes of flags.
     header: [u8; 12],
     attributes: Vec<u8>,
     source: Option<Ipv4Addr>,
     metric: u32,
-    /// The kernel may have kept the original or made its own, so this must not become a second one.
-    is_substitute: bool,
+    placement: Placement,
 }
 
 impl StaticRoute {
@@ -59,7 +70,7 @@ impl StaticRoute {
             attributes: attributes.to_vec(),
             source: find_word(attributes, RTA_PREFSRC).map(Ipv4Addr::from),
             metric: find_word(attributes, RTA_PRIORITY).map_or(0, u32::from_ne_bytes),
-            is_substitute: false,
+            placement: Placement::First,
         })
     }
 
@@ -88,6 +99,10 @@ impl StaticRoute {
         self.prefix_len() == other.prefix_len() && key(self) == key(other)
     }
 
+    fn competes_with(&self, other: &Self) -> bool {
+        self.metric == other.metric && self.has_same_destination(other)
+    }
+
     /// Returns the route without its source, or `None` if the host does not need it beside its
     /// remaining `addresses` and `routes`.
     fn into_substitute(mut self, addresses: &[AssignedAddress], routes: &[Self]) -> Option<Self> {
@@ -95,7 +110,7 @@ impl StaticRoute {
         let host_bits = 32_u32.checked_sub(self.prefix_len().into())?;
         let subnet = self.link_index().map(|i| (i, host_bits, u64::from(network) >> host_bits));
         let owner = addresses.iter().find(|a| subnet.is_some() && a.ipv4_subnet() == subnet);
-        (self.source, self.is_substitute) = (None, true);
+        (self.source, self.placement) = (None, Placement::Exclusive);
         match owner.map(|address| address.ip) {
             Some(IpAddr::V4(own)) => self.source = Some(own),
             _ if self.protocol() == libc::RTPROT_KERNEL => return None,
@@ -151,48 +166,72 @@ impl VipManager {
         }) else {
             return Vec::new();
         };
-        let routes = listing.remove_address(link, address, prefix_len);
+        let routes = listing.remove_address(link, address, prefix_len, &mut self.deferred_routes);
         self.address_listing = Some(listing);
         routes
     }
 
-    /// Adds `routes`, and the deferred ones of `link`. Defers those whose gateway is not reachable
-    /// with the link's present addresses.
-    pub(super) fn restore_static_routes(&mut self, link: Link, mut routes: Vec<StaticRoute>) {
-        let is_on_link = |route: &mut StaticRoute| route.link_index() == Some(link.index);
-        routes.extend(self.deferred_routes.extract_if(.., is_on_link));
-        for mut route in routes {
-            let seq = self.route_socket.next_seq();
-            let out = &mut self.route_socket.request_buffer;
-            out.clear();
-            let exclusive = if route.is_substitute { NLM_F_EXCL } else { 0 };
-            let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | exclusive;
-            out.start_message(libc::RTM_NEWROUTE, flags, seq, &route.header);
-            for (kind, payload) in parse_attrs(&route.attributes) {
-                if RESTORED_ATTRIBUTES.contains(&kind) {
-                    out.put_attr(kind, payload);
-                } else if kind == RTA_MULTIPATH {
-                    out.put_attr(kind, &clear_next_hop_state(payload));
-                }
-            }
-            out.put_attr(RTA_PRIORITY, &route.metric.to_ne_bytes());
-            if let Some(source) = route.source {
-                out.put_attr(RTA_PREFSRC, &source.octets());
-            }
-            let result = self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq);
-            if result == Err(Errno::ENETUNREACH) && route.link_index() == Some(link.index) {
-                // Somebody may add another route for its destination meanwhile.
-                route.is_substitute = true;
+    /// Defers the routes whose gateway is not reachable with the remaining addresses.
+    pub(super) fn restore_static_routes(&mut self, routes: Vec<StaticRoute>) {
+        for route in routes {
+            if self.add_route(&route) == Err(Errno::ENETUNREACH)
+                && route.placement != Placement::Exclusive
+            {
                 self.deferred_routes.push(route);
             }
         }
+    }
+
+    /// Call it after each addition of an address.
+    pub(super) fn restore_deferred_routes(&mut self, link: Link, address: IpAddr) {
+        let has_source = |route: &StaticRoute| route.source.is_some_and(|ip| ip == address);
+        let is_due = |r: &mut StaticRoute| has_source(r) || r.link_index() == Some(link.index);
+        let mut routes: Vec<_> = self.deferred_routes.extract_if(.., is_due).collect();
+        routes.sort_by_key(|route| Reverse(route.scope()));
+        for route in routes {
+            // Its gateway or its source may need another address.
+            if matches!(self.add_route(&route), Err(Errno::ENETUNREACH | Errno::EINVAL)) {
+                self.deferred_routes.push(route);
+            }
+        }
+    }
+
+    fn add_route(&mut self, route: &StaticRoute) -> Result<(), Errno> {
+        let placement = match route.placement {
+            Placement::First => 0,
+            Placement::Last => NLM_F_APPEND,
+            Placement::Exclusive => NLM_F_EXCL,
+        };
+        let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | placement;
+        let seq = self.route_socket.next_seq();
+        let out = &mut self.route_socket.request_buffer;
+        out.clear();
+        out.start_message(libc::RTM_NEWROUTE, flags, seq, &route.header);
+        for (kind, payload) in parse_attrs(&route.attributes) {
+            if RESTORED_ATTRIBUTES.contains(&kind) {
+                out.put_attr(kind, payload);
+            } else if kind == RTA_MULTIPATH {
+                out.put_attr(kind, &clear_next_hop_state(payload));
+            }
+        }
+        out.put_attr(RTA_PRIORITY, &route.metric.to_ne_bytes());
+        if let Some(source) = route.source {
+            out.put_attr(RTA_PREFSRC, &source.octets());
+        }
+        self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
     }
 }
 
 impl AddressListing {
     /// Returns the routes to restore. Those to neighbours come first, because a gateway may need
-    /// them.
-    fn remove_address(&mut self, link: Link, address: IpAddr, prefix_len: u8) -> Vec<StaticRoute> {
+    /// them. Adds the routes that have `address` as their source to `deferred`.
+    fn remove_address(
+        &mut self,
+        link: Link,
+        address: IpAddr,
+        prefix_len: u8,
+        deferred: &mut Vec<StaticRoute>,
+    ) -> Vec<StaticRoute> {
         let Self { addresses, route_sources, .. } = self;
         let is_target = |a: &mut AssignedAddress| {
             a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len)
@@ -206,10 +245,16 @@ impl AddressListing {
         if !is_last && route_sources.as_ref().is_some_and(|all| !all.iter().copied().any(is_lost)) {
             return Vec::new();
         }
-        let routes = list_static_routes();
+        let mut routes = list_static_routes();
+        for route in &mut routes {
+            if deferred.iter().any(|d| d.placement == Placement::First && d.competes_with(route)) {
+                route.placement = Placement::Last;
+            }
+        }
         *route_sources = Some(routes.iter().filter_map(|route| route.source).collect());
         let (lost, routes): (Vec<_>, Vec<_>) =
             routes.into_iter().partition(|route| route.source.is_some_and(is_lost));
+        deferred.extend(lost.iter().filter(|r| r.protocol() != libc::RTPROT_KERNEL).cloned());
         let mut endangered: Vec<_> =
             lost.into_iter().filter_map(|r| r.into_substitute(addresses, &routes)).collect();
         endangered.extend(routes.into_iter().filter(|route| {
@@ -223,14 +268,20 @@ impl AddressListing {
 }
 
 fn list_static_routes() -> Vec<StaticRoute> {
-    let mut routes = Vec::new();
+    let mut routes = Vec::<StaticRoute>::new();
     // The dump of a full Internet table is cut short, which would leave a shared socket busy.
     let Ok(mut socket) = NetlinkSocket::open(NetlinkFamily::Route) else { return routes };
     let (seq, mut request) = (socket.next_seq(), [0; 12]);
     request[0] = libc::AF_INET as u8;
     let flags = NLM_F_REQUEST | NLM_F_DUMP;
     socket.request_buffer.start_message(libc::RTM_GETROUTE, flags, seq, &request);
-    let _ = socket.dump(seq, |message| routes.extend(StaticRoute::parse(message.body)));
+    let _ = socket.dump(seq, |message| {
+        let Some(mut route) = StaticRoute::parse(message.body) else { return };
+        if routes.last().is_some_and(|previous| previous.competes_with(&route)) {
+            route.placement = Placement::Last;
+        }
+        routes.push(route);
+    });
     routes
 }
 
@@ -266,6 +317,7 @@ mod tests {
                 "172.21.0.0/16 via 10.9.0.253 dev v0 metric 1",
             ];
             assert_eq!(routes.lines().map(str::trim).collect::<Vec<_>>(), expected, "{ip}");
+            vip.deferred_routes.clear();
         }
     }
 
@@ -315,6 +367,42 @@ mod tests {
         run_ip("route del default");
         vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
         assert_eq!(run_ip("-4 route show default"), "", "a renewal has restored it");
+    }
+
+    #[test]
+    fn stop_and_start_keep_the_order_of_equal_routes() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        enter_namespace_with(&[]);
+        for command in ["link add w0 up type veth peer name w1", "link set w1 up"] {
+            run_ip(command);
+        }
+        run_ip("address add 10.7.0.1/24 dev w1");
+        let mut vip = VipManager::open().unwrap();
+        let mut services = [("v0", "10.9.0.100"), ("w0", "10.8.0.100")]
+            .map(|(name, ip)| (vip.find_link(name).unwrap(), ip.parse().unwrap()));
+        let start = |vip: &mut VipManager, services: [(Link, IpAddr); 2]| {
+            for (link, ip) in services {
+                vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
+            }
+        };
+        start(&mut vip, services);
+        for route in ["10.9.0.254", "10.7.0.254", "10.8.0.254 src 10.8.0.100"] {
+            run_ip(&format!("route append default via {route}"));
+        }
+        run_ip("route add 172.21.0.0/16 via 10.7.0.253 src 10.9.0.100");
+        run_ip("route add 172.21.0.0/16 via 10.7.0.254 metric 9");
+        let list_routes = || run_ip("-4 route show").replace(" linkdown", "");
+        let routes = list_routes();
+        for _ in 0..2 {
+            for (link, ip) in services {
+                vip.delete_address(link, ip, 24).unwrap();
+            }
+            start(&mut vip, services);
+            assert_eq!(list_routes(), routes);
+            services.reverse();
+        }
     }
 
     #[test]

@@ -10,9 +10,13 @@
 //! them only while the gate is open.
 
 #[forbid(unsafe_code)]
+mod frames;
+#[forbid(unsafe_code)]
 mod neighbours;
 #[forbid(unsafe_code)]
 pub mod port;
+#[forbid(unsafe_code)]
+mod saved_routes;
 #[forbid(unsafe_code)]
 pub mod source_selection;
 #[forbid(unsafe_code)]
@@ -29,11 +33,12 @@ use crate::netlink::{
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use thiserror::Error;
 
+use frames::{build_gratuitous_arp, build_neighbour_advertisement};
 pub use subnet_route::LostSubnetRoute;
 
 /// When to announce an address, measured from the opening of the gate. Announcements are repeated,
@@ -158,6 +163,10 @@ impl AssignedAddress {
         self.link_index == link.index
     }
 
+    pub fn is_ipv4_on(&self, link: Link) -> bool {
+        self.is_on(link) && self.ip.is_ipv4()
+    }
+
     /// Returns true if this is the primary IPv4 address of the subnet in which `other` is a
     /// secondary one. The primary address is the source of the host's connections.
     pub fn is_primary_for(&self, other: &Self) -> bool {
@@ -185,6 +194,7 @@ pub struct VipManager {
     address_listing: Option<static_routes::AddressListing>,
     /// The static routes that have gone with an address, and cannot exist without one like it.
     deferred_routes: Vec<static_routes::StaticRoute>,
+    route_directory: Option<std::path::PathBuf>,
 }
 
 impl VipManager {
@@ -199,7 +209,13 @@ impl VipManager {
             NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let packet_socket = socket(AddressFamily::Packet, SockType::Raw, flags, None).ok();
-        Ok(Self { route_socket, packet_socket, address_listing: None, deferred_routes: Vec::new() })
+        Ok(Self {
+            route_socket,
+            packet_socket,
+            address_listing: None,
+            deferred_routes: Vec::new(),
+            route_directory: None,
+        })
     }
 
     /// Looks an interface up by name.
@@ -212,6 +228,23 @@ impl VipManager {
             return Err(VipError::NoInterface(name.to_owned()));
         }
         self.query_link(0, Some(name))?.ok_or_else(|| VipError::NoInterface(name.to_owned()))
+    }
+
+    /// Like `find_link`, but follows a service address if its interface has been renamed.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `find_link`, unless another interface has `address` with a lifetime.
+    pub fn find_link_of_address(&mut self, name: &str, address: IpAddr) -> Result<Link, VipError> {
+        let result = self.find_link(name);
+        if matches!(result, Err(VipError::NoInterface(_)))
+            && let Some(copy) =
+                self.list_addresses()?.into_iter().find(|a| a.ip == address && !a.is_permanent)
+            && let Some(link) = self.query_link(copy.link_index, None)?
+        {
+            return Ok(link);
+        }
+        result
     }
 
     /// The kernel uses `name` only if `index` is 0.
@@ -375,7 +408,7 @@ impl VipManager {
             IpAddr::V6(_) => Vec::new(),
         };
         let result = self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None);
-        self.restore_static_routes(routes);
+        self.restore_static_routes(link, routes);
         match result {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
             // The link has no IPv6 at all, because of a small MTU or the kernel's `ipv6.disable`.
@@ -555,54 +588,6 @@ fn visit_addresses(
     result.map_err(errno_mapper("list the addresses"))
 }
 
-/// Builds an Ethernet frame in which both the sender and the target IP are `address` (RFC 5227
-/// section 3). `operation` is 1 for a request and 2 for a reply.
-fn build_gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 42] {
-    let mut frame = [0u8; 42];
-    frame[..6].fill(0xff);
-    frame[6..12].copy_from_slice(&mac);
-    frame[12..22].copy_from_slice(&[8, 6, 0, 1, 8, 0, 6, 4, 0, operation]);
-    frame[22..28].copy_from_slice(&mac);
-    frame[28..32].copy_from_slice(&address.octets());
-    frame[32..38].copy_from_slice(if operation == 2 { &[0xff; 6] } else { &[0; 6] });
-    frame[38..42].copy_from_slice(&address.octets());
-    frame
-}
-
-/// Builds an Ethernet frame with an unsolicited advertisement to all nodes (RFC 4861 section
-/// 7.2.6). Its Override flag makes neighbours replace their cached link-layer address with `mac`.
-/// Without the Router flag, they delete their routes through `address` (section 7.2.5).
-fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr, is_router: bool) -> [u8; 86] {
-    let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-    let mut frame = [0u8; 86];
-    frame[..6].copy_from_slice(&[0x33, 0x33, 0, 0, 0, 1]);
-    frame[6..12].copy_from_slice(&mac);
-    frame[12..14].copy_from_slice(&[0x86, 0xdd]);
-    frame[14] = 0x60;
-    frame[18..22].copy_from_slice(&[0, 32, 58, 255]); // length, ICMPv6, hop limit
-    frame[22..38].copy_from_slice(&address.octets());
-    frame[38..54].copy_from_slice(&all_nodes.octets());
-    frame[54] = 136;
-    frame[58] = u8::from(is_router) << 7 | 0x20; // the Router and Override flags
-    frame[62..78].copy_from_slice(&address.octets());
-    frame[78..80].copy_from_slice(&[2, 1]); // target link-layer address, 8 bytes
-    frame[80..86].copy_from_slice(&mac);
-    let sum = ipv6_upper_layer_checksum(&frame[22..54], &frame[54..86], 58);
-    frame[56..58].copy_from_slice(&sum.to_be_bytes());
-    frame
-}
-
-/// The Internet checksum over pseudo header and message (RFC 8200 section 8.1).
-fn ipv6_upper_layer_checksum(addresses: &[u8], message: &[u8], next_header: u32) -> u16 {
-    let words = addresses.chunks(2).chain(message.chunks(2));
-    let word = |pair: &[u8]| u32::from(pair[0]) << 8 | u32::from(*pair.get(1).unwrap_or(&0));
-    let mut sum: u32 = words.map(word).sum::<u32>() + message.len() as u32 + next_header;
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !(sum as u16)
-}
-
 fn send_frame(fd: &OwnedFd, link: Link, frame: &[u8]) -> Result<(), Errno> {
     // SAFETY: all zeroes is a valid sockaddr_ll.
     let mut to: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
@@ -632,15 +617,6 @@ mod tests {
 
     use super::test_namespace::{enter_namespace_with, run_ip};
     use super::*;
-
-    #[test]
-    fn gratuitous_arp_has_ip_and_mac_at_correct_offsets() {
-        let mac = [2, 0, 0, 0, 0, 9];
-        let arp = build_gratuitous_arp(mac, Ipv4Addr::new(192, 0, 2, 7), 1);
-        assert_eq!(&arp[28..32], &[192, 0, 2, 7]);
-        assert_eq!(&arp[38..42], &[192, 0, 2, 7]);
-        assert_eq!(&arp[22..28], &mac);
-    }
 
     #[test]
     fn link_reports_its_ipv6_settings() {
@@ -680,14 +656,5 @@ mod tests {
             assert_eq!(shown.contains("noprefixroute"), matches!(len, 24 | 64), "{shown}");
         }
         assert_eq!(run_ip("-6 route show root fd00::/8"), "");
-    }
-
-    #[test]
-    fn neighbour_advertisement_has_valid_checksum() {
-        let frame =
-            build_neighbour_advertisement([2, 0, 0, 0, 0, 9], "2001:db8::7".parse().unwrap(), true);
-        assert_eq!(frame[58], 0xa0);
-        assert_eq!(ipv6_upper_layer_checksum(&frame[22..54], &frame[54..86], 58), 0);
-        assert_ne!(&frame[56..58], &[0, 0]);
     }
 }

@@ -334,8 +334,8 @@ fn route_loss_warnings(
                 }
                 Finding::site_fault(
                     format!(
-                        "{name} has no IPv4 address of its own, so its routes go with {ticket}, \
-                         and are lost if the agent fails or restarts"
+                        "{name} has no IPv4 address of its own, so it loses its routes while \
+                         {ticket} is away; Tierce restores only the static ones"
                     ),
                     remedy!("configure a permanent one; a /32 is enough"),
                 )

@@ -74,6 +74,30 @@ impl StaticRoute {
         })
     }
 
+    /// The format is the placement, the length of the kernel's message, and that message.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let len = (self.header.len() + self.attributes.len()).to_ne_bytes();
+        let is_last = u8::from(self.placement == Placement::Last);
+        [&[is_last], &len[..], &self.header, &self.attributes].concat()
+    }
+
+    /// Takes the first route off `input`.
+    pub(super) fn decode(input: &mut &[u8]) -> Option<Self> {
+        let is_last = *input.split_off_first()? != 0;
+        let len = usize::from_ne_bytes(input.split_off(..size_of::<usize>())?.try_into().ok()?);
+        let placement = if is_last { Placement::Last } else { Placement::First };
+        Some(Self { placement, ..Self::parse(input.split_off(..len)?)? })
+    }
+
+    pub(super) fn is_on(&self, link: Link) -> bool {
+        self.link_index() == Some(link.index)
+    }
+
+    /// Leaves out the routes of the kernel and of DHCP, which end with their address.
+    fn is_configured_on(&self, link: Link) -> bool {
+        self.is_on(link) && [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&self.protocol())
+    }
+
     fn prefix_len(&self) -> u8 {
         self.header[1]
     }
@@ -146,6 +170,8 @@ pub(super) struct AddressListing {
     addresses: Vec<AssignedAddress>,
     /// The sources of the routes, if a deletion has listed them.
     route_sources: Option<Vec<Ipv4Addr>>,
+    /// The current deletion removes the last IPv4 address of its link.
+    has_emptied_link: bool,
     expires_at: Duration,
 }
 
@@ -162,7 +188,12 @@ impl VipManager {
         let Some(mut listing) = recent.or_else(|| {
             let (addresses, expires_at) =
                 (self.list_addresses().ok()?, monotonic() + MAX_LISTING_AGE);
-            Some(AddressListing { addresses, route_sources: None, expires_at })
+            Some(AddressListing {
+                addresses,
+                route_sources: None,
+                has_emptied_link: false,
+                expires_at,
+            })
         }) else {
             return Vec::new();
         };
@@ -171,8 +202,9 @@ impl VipManager {
         routes
     }
 
-    /// Defers the routes whose gateway is not reachable with the remaining addresses.
-    pub(super) fn restore_static_routes(&mut self, routes: Vec<StaticRoute>) {
+    /// Defers the routes whose gateway is not reachable with the remaining addresses. Call it just
+    /// after the deletion of an address on `link`.
+    pub(super) fn restore_static_routes(&mut self, link: Link, routes: Vec<StaticRoute>) {
         for route in routes {
             if self.add_route(&route) == Err(Errno::ENETUNREACH)
                 && route.placement != Placement::Exclusive
@@ -180,12 +212,15 @@ impl VipManager {
                 self.deferred_routes.push(route);
             }
         }
+        if self.address_listing.as_mut().is_some_and(|l| std::mem::take(&mut l.has_emptied_link)) {
+            self.save_deferred_routes(link);
+        }
     }
 
     /// Call it after each addition of an address.
     pub(super) fn restore_deferred_routes(&mut self, link: Link, address: IpAddr) {
         let has_source = |route: &StaticRoute| route.source.is_some_and(|ip| ip == address);
-        let is_due = |r: &mut StaticRoute| has_source(r) || r.link_index() == Some(link.index);
+        let is_due = |r: &mut StaticRoute| has_source(r) || r.is_on(link);
         let mut routes: Vec<_> = self.deferred_routes.extract_if(.., is_due).collect();
         routes.sort_by_key(|route| Reverse(route.scope()));
         for route in routes {
@@ -232,7 +267,7 @@ impl AddressListing {
         prefix_len: u8,
         deferred: &mut Vec<StaticRoute>,
     ) -> Vec<StaticRoute> {
-        let Self { addresses, route_sources, .. } = self;
+        let Self { addresses, route_sources, has_emptied_link, .. } = self;
         let is_target = |a: &mut AssignedAddress| {
             a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len)
         };
@@ -241,7 +276,8 @@ impl AddressListing {
         }
         let is_source_gone = addresses.iter().all(|a| a.ip != address);
         let is_lost = |source: Ipv4Addr| is_source_gone && source == address;
-        let is_last = !addresses.iter().any(|a| a.is_on(link) && a.ip.is_ipv4());
+        let is_last = !addresses.iter().any(|a| a.is_ipv4_on(link));
+        *has_emptied_link = is_last;
         if !is_last && route_sources.as_ref().is_some_and(|all| !all.iter().copied().any(is_lost)) {
             return Vec::new();
         }
@@ -257,14 +293,14 @@ impl AddressListing {
         deferred.extend(lost.iter().filter(|r| r.protocol() != libc::RTPROT_KERNEL).cloned());
         let mut endangered: Vec<_> =
             lost.into_iter().filter_map(|r| r.into_substitute(addresses, &routes)).collect();
-        endangered.extend(routes.into_iter().filter(|route| {
-            is_last
-                && route.link_index() == Some(link.index)
-                && [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&route.protocol())
-        }));
+        endangered.extend(routes.into_iter().filter(|r| is_last && r.is_configured_on(link)));
         endangered.sort_by_key(|route| Reverse(route.scope()));
         endangered
     }
+}
+
+pub(super) fn list_configured_routes(link: Link) -> Vec<StaticRoute> {
+    list_static_routes().into_iter().filter(|route| route.is_configured_on(link)).collect()
 }
 
 fn list_static_routes() -> Vec<StaticRoute> {

@@ -150,9 +150,8 @@ pub(super) struct AddressWriter {
 }
 
 impl AddressWriter {
-    pub(super) fn open(target: AddressRepairTarget) -> Result<Self, VipError> {
-        let vip = VipManager::open()?;
-        Ok(Self {
+    pub(super) fn new(vip: VipManager, target: AddressRepairTarget) -> Self {
+        Self {
             vip,
             list_addresses: VipManager::list_addresses,
             target,
@@ -160,7 +159,7 @@ impl AddressWriter {
             listed_at: HolderTime::default(),
             flush_detector: FlushDetector::default(),
             next_announcements: BTreeMap::new(),
-        })
+        }
     }
 
     pub(super) fn apply(&mut self, refresh: &AddressRefresh) {
@@ -230,7 +229,7 @@ impl AddressWriter {
         interface: &str,
     ) -> Result<(), VipError> {
         let AddressRefresh { ip, prefix_len, .. } = *refresh;
-        let link = self.vip.find_link(interface)?;
+        let link = self.vip.find_link_of_address(interface, ip)?;
         let previous = self.target.records().held.get(&ip).cloned();
         // Only the search for drift needs the listing. Without a renewal, the address expires.
         let has_listing = previous.as_ref().is_some_and(|held| held.checked_at < self.listed_at)
@@ -271,6 +270,9 @@ impl AddressWriter {
             self.vip.delete_address(link, ip, copy.prefix_len)?;
             is_intact = false;
         }
+        if !is_intact {
+            self.vip.load_saved_routes(link);
+        }
         if let Some(lost_route) = self.vip.add_address(link, ip, prefix_len, lifetime)? {
             tracing::warn!(%ip, "{lost_route}");
         }
@@ -291,8 +293,18 @@ impl AddressWriter {
             if let Ok(links) = self.vip.find_answering_links(&self.assigned, link, ip) {
                 self.announce_while_leased(&links, refresh);
             }
+            if self.should_save_routes(link, ip) {
+                self.vip.save_routes(link);
+            }
         }
         Ok(())
+    }
+
+    /// True for the first IPv4 address of a link that has only service addresses.
+    fn should_save_routes(&self, link: Link, ip: IpAddr) -> bool {
+        let mut addresses = self.assigned.iter().filter(|a| a.is_ipv4_on(link));
+        addresses.next().is_some_and(|first| first.ip == ip)
+            && addresses.all(|a| self.target.records().held.contains_key(&a.ip))
     }
 }
 
@@ -314,7 +326,7 @@ mod tests {
     /// Returns a writer in a new network namespace.
     fn isolated_writer() -> AddressWriter {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        AddressWriter::open(AddressRepairTarget::default()).unwrap()
+        AddressWriter::new(VipManager::open().unwrap(), AddressRepairTarget::default())
     }
 
     fn assert_renewal_sets(writer: &mut AddressWriter, ip: IpAddr) {
@@ -344,6 +356,21 @@ mod tests {
         writer.list_addresses = VipManager::list_addresses;
         assert_renewal_sets(&mut writer, ip);
         assert!(writer.target.reconcile().await.unrepaired_faults.is_empty());
+    }
+
+    #[test]
+    fn renewal_follows_a_renamed_interface() {
+        if !tierce_tests::skip::has_root() {
+            return;
+        }
+        let (mut writer, ip) = (isolated_writer(), IpAddr::from([10, 9, 0, 1]));
+        assert_renewal_sets(&mut writer, ip);
+        for arguments in ["link set lo down", "link set lo name renamed"] {
+            let status = std::process::Command::new("ip").args(arguments.split(' ')).status();
+            assert!(status.unwrap().success());
+        }
+        assert_renewal_sets(&mut writer, ip);
+        assert_eq!(writer.target.records().held[&ip].error, None);
     }
 
     #[test]

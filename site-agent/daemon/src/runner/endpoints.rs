@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_api::control::RouteView;
@@ -78,6 +79,7 @@ pub(crate) struct Endpoints {
     gate: LazyHandle<Gate>,
     gate_intents: IntentStore,
     vip_manager: LazyHandle<VipManager>,
+    route_directory: PathBuf,
     address_refresher: Option<AddressRefresher>,
     pub(super) address_repair: AddressRepairTarget,
     addresses_refreshed_at: HolderTime,
@@ -93,6 +95,7 @@ impl Endpoints {
             gate_intents: IntentStore::new(&config.runtime_dir()),
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
+            route_directory: config.runtime_dir().join("routes"),
             address_refresher: None,
             address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
@@ -117,11 +120,7 @@ impl Endpoints {
                 }
             }
             if matches!(self.vip_manager, LazyHandle::Unopened) {
-                let opened =
-                    spawn_address_refresher(self.address_repair.clone()).and_then(|refresher| {
-                        self.address_refresher = Some(refresher);
-                        Ok(VipManager::open()?)
-                    });
+                let opened = self.open_address_sockets();
                 self.vip_manager = match opened {
                     Ok(vip) => LazyHandle::Ready(vip),
                     Err(error) => LazyHandle::Unavailable(error.to_string()),
@@ -135,6 +134,14 @@ impl Endpoints {
             }
         }
         start_blocker
+    }
+
+    fn open_address_sockets(&mut self) -> Result<VipManager, EndpointError> {
+        let open =
+            || VipManager::open().map(|v| v.with_route_directory(self.route_directory.clone()));
+        let writer = AddressWriter::new(open()?, self.address_repair.clone());
+        self.address_refresher = Some(spawn_address_refresher(writer)?);
+        Ok(open()?)
     }
 
     fn add_to_gate(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
@@ -191,6 +198,7 @@ impl Endpoints {
         term: Term,
         deadline: Option<HolderTime>,
     ) -> Result<Vec<(AddressConfig, EndpointError)>, EndpointError> {
+        self.load_saved_routes(settings);
         let mut skipped = Vec::new();
         for address in &settings.addresses {
             let deadline = if settings.lease_loss_action == LeaseLossAction::Freeze {
@@ -217,6 +225,16 @@ impl Endpoints {
         }
         tracing::debug!(ticket = %settings.name, %term, "routes announced");
         Ok(skipped)
+    }
+
+    fn load_saved_routes(&mut self, settings: &TicketSettings) {
+        let Ok(vip) = self.vip_manager() else { return };
+        let names = settings.addresses.iter().filter_map(|address| address.interface.as_ref());
+        for name in names.collect::<BTreeSet<_>>() {
+            if let Ok(link) = vip.find_link(name) {
+                vip.load_saved_routes(link);
+            }
+        }
     }
 
     fn open_gate(
@@ -366,7 +384,7 @@ impl Endpoints {
         }
         self.address_repair.record_removal(address.ip);
         let (Some(name), Ok(vip)) = (&address.interface, self.vip_manager()) else { return Ok(()) };
-        match vip.find_link(name) {
+        match vip.find_link_of_address(name, address.ip) {
             Err(VipError::NoInterface(_)) => Ok(()), // the address is gone too
             link => Ok(vip.delete_address(link?, address.ip, prefix_length(address))?),
         }
@@ -513,8 +531,7 @@ pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, Endpoin
     Ok(addresses)
 }
 
-fn spawn_address_refresher(target: AddressRepairTarget) -> Result<AddressRefresher, EndpointError> {
-    let mut writer = AddressWriter::open(target)?;
+fn spawn_address_refresher(mut writer: AddressWriter) -> Result<AddressRefresher, EndpointError> {
     let apply = move |refresh| writer.apply(&refresh);
     AddressRefresher::spawn(apply)
         .map_err(|error| EndpointError::Unavailable(format!("cannot start a thread: {error}")))

@@ -9,12 +9,12 @@ use tierce_api::control::{RoutePeer, RouteView};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::limits::DEFAULT_BGP_HOLD_TIME;
 use tierce_config::speakers::RouteConfigError;
-use tierce_config::{AddressConfig, RouteConfig};
+use tierce_config::{AddressConfig, Config, RouteConfig};
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_routing::{
-    Diagnostic, DiagnosticSubject, Peer, PreflightGrade, RouteDrift, RouteStatus, SessionState,
-    preflight,
+    Backend, Diagnostic, DiagnosticSubject, Peer, PreflightGrade, RouteDrift, RouteStatus,
+    SessionState, preflight,
 };
 use tierce_routing_daemons::PreflightCheck;
 use tierce_routing_daemons::RoutingProtocol;
@@ -86,6 +86,34 @@ pub(crate) fn describe_slow_announcement(route: &RouteView) -> Option<String> {
 pub(crate) fn has_pending_export(routes: &[RouteView]) -> bool {
     let mut checks = routes.iter().flat_map(|route| &route.checks);
     checks.any(|check| check.name == PENDING_EXPORT_CHECK_NAME)
+}
+
+/// Explains each daemon that would announce a new BGP route with graceful restart. Once it has
+/// failed, a router may prefer its stale route to the next holder's for minutes. A daemon that does
+/// not answer in time passes.
+pub(crate) async fn find_graceful_restart_requests(old: &Config, new: &Config) -> Vec<String> {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let subject = DiagnosticSubject::Daemon(PreflightCheck::GracefulRestart);
+    let (mut reasons, mut checked, deadline) = (Vec::new(), Vec::new(), Instant::now() + TIMEOUT);
+    for ticket in &new.tickets {
+        for route in ticket.routes() {
+            let (RouteConfig::Router(router), prefix) = (&route, route.prefix()) else { continue };
+            let Ok(config) = router.to_daemon_config() else { continue };
+            let sessions = (config.daemon.clone(), prefix.addr().is_ipv4());
+            if router.speaks != RoutingProtocol::Bgp
+                || checked.contains(&sessions)
+                || old.ticket(&ticket.name).is_some_and(|t| t.routes().contains(&route))
+            {
+                continue;
+            }
+            checked.push(sessions);
+            let backend = Backend::Daemon(config);
+            let status = Box::pin(preflight(&backend, prefix, deadline)).await.unwrap_or_default();
+            let mut failures = status.diagnostics.iter().filter(|d| d.grade == PreflightGrade::Bad);
+            reasons.extend(failures.find(|d| d.subject == subject).map(|d| d.text.clone()));
+        }
+    }
+    reasons
 }
 
 /// Returns one warning for each router whose BFD stays down. That is no fault, because the routes

@@ -26,7 +26,9 @@ use tokio::time::Instant;
 use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
 use crate::endpoint_report::RemotePrefixes;
-pub(crate) use diagnostics::{bfd_warnings, describe_slow_announcement, has_pending_export};
+pub(crate) use diagnostics::{
+    bfd_warnings, describe_slow_announcement, find_graceful_restart_requests, has_pending_export,
+};
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 pub(crate) use frr::find_unannounceable_routes;
 

@@ -16,7 +16,7 @@ mod neighbours;
 #[forbid(unsafe_code)]
 pub mod port;
 #[forbid(unsafe_code)]
-mod saved_routes;
+mod route_store;
 #[forbid(unsafe_code)]
 pub mod source_selection;
 #[forbid(unsafe_code)]
@@ -39,6 +39,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 use frames::{build_gratuitous_arp, build_neighbour_advertisement};
+pub use route_store::{RouteStore, RouteWarning};
 pub use subnet_route::LostSubnetRoute;
 
 /// When to announce an address, measured from the opening of the gate. Announcements are repeated,
@@ -192,9 +193,7 @@ pub struct VipManager {
     route_socket: NetlinkSocket,
     packet_socket: Option<OwnedFd>,
     address_listing: Option<static_routes::AddressListing>,
-    /// The static routes that have gone with an address, and cannot exist without one like it.
-    deferred_routes: Vec<static_routes::StaticRoute>,
-    route_directory: Option<std::path::PathBuf>,
+    route_store: RouteStore,
 }
 
 impl VipManager {
@@ -213,8 +212,7 @@ impl VipManager {
             route_socket,
             packet_socket,
             address_listing: None,
-            deferred_routes: Vec::new(),
-            route_directory: None,
+            route_store: RouteStore::default(),
         })
     }
 
@@ -364,7 +362,6 @@ impl VipManager {
             Errno::EACCES if address.is_ipv6() => VipError::Ipv6Disabled,
             errno => errno_mapper("set the address")(errno),
         })?;
-        self.restore_deferred_routes(link, address);
         let lost_route = subnet_route.and_then(|route| self.restore_subnet_route(&route).err());
         if let (IpAddr::V6(address), 128) = (address, prefix_len) {
             // The address works even if this fails, and the next renewal tries again.
@@ -388,8 +385,8 @@ impl VipManager {
     }
 
     /// Removes the address, but no other one of its subnet, and no static route that works without
-    /// it. The other static routes return with the next `add_address` that they need. Succeeds if
-    /// the address is already absent.
+    /// it. The other static routes wait for `restore_saved_routes`. Succeeds if the address is
+    /// already absent.
     ///
     /// # Errors
     ///
@@ -403,12 +400,14 @@ impl VipManager {
         if address.is_ipv4() && prefix_len < 32 {
             self.promote_secondaries(link).map_err(errno_mapper("keep the other addresses"))?;
         }
-        let routes = match address {
-            IpAddr::V4(_) => self.find_endangered_routes(link, address, prefix_len),
-            IpAddr::V6(_) => Vec::new(),
+        let loss = match address {
+            IpAddr::V4(_) => self.predict_route_loss(link, address, prefix_len),
+            IpAddr::V6(_) => None,
         };
         let result = self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None);
-        self.restore_static_routes(link, routes);
+        if let Some(loss) = loss {
+            self.repair_route_loss(link, loss);
+        }
         match result {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
             // The link has no IPv6 at all, because of a small MTU or the kernel's `ipv6.disable`.

@@ -113,6 +113,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
                     "bridge-port",
                     "duplicate-address",
                     "loopback-address",
+                    "host-routes",
                     "partial-endpoints",
                     "operator-mistakes",
                 ],

@@ -68,6 +68,10 @@ fn classify_sources(
     Ok(sources)
 }
 
+pub(super) fn has_ipv4_default_route() -> bool {
+    find_source(DEFAULT_ROUTE_TARGETS[0]).is_some()
+}
+
 /// Sends no packet.
 fn find_source(target: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =

@@ -1,13 +1,14 @@
 //! Restores the static IPv4 routes that the kernel deletes with an address: those that have it as
 //! their source, and those of an interface whose last IPv4 address it is.
 //!
-//! A route that can exist without the address returns at once. The others are deferred until the
-//! address is back, so that a move away and back leaves the host's routing as it was.
+//! A route that can exist without the address returns at once. The others wait in the
+//! [`super::RouteStore`], so that a move away and back leaves the host's routing as it was.
 //!
-//! A loopback address on the interface would keep the latter too. But it would become the
+//! A loopback address on the interface would keep its routes too. But it would become the
 //! interface's first address, to which NAT's `REDIRECT` sends its clients.
 
 use std::cmp::Reverse;
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use libc::{
 use nix::errno::Errno;
 use tierce_sys::clock::monotonic;
 
-use super::{AssignedAddress, Link, VipManager};
+use super::source_selection::has_ipv4_default_route;
+use super::{AssignedAddress, Link, RouteStore, RouteWarning, VipManager};
 use crate::netlink::{
     NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkFamily,
     NetlinkSocket, find_attr, parse_attrs,
@@ -32,6 +34,9 @@ const RESTORED_ATTRIBUTES: [u16; 8] =
     [RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_VIA, RTA_METRICS, RTA_TABLE, RTA_ENCAP_TYPE, RTA_ENCAP];
 /// One listing thus serves all addresses of a stop.
 const MAX_LISTING_AGE: Duration = Duration::from_millis(200);
+
+/// The gateway's address and the interface's index, each zero if the route has none or several.
+pub(super) type NextHop = [[u8; 4]; 2];
 
 /// A route's place among those with the same destination and metric. The kernel uses the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +99,7 @@ impl StaticRoute {
     }
 
     /// Leaves out the routes of the kernel and of DHCP, which end with their address.
-    fn is_configured_on(&self, link: Link) -> bool {
+    pub(super) fn is_configured_on(&self, link: Link) -> bool {
         self.is_on(link) && [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&self.protocol())
     }
 
@@ -106,11 +111,11 @@ impl StaticRoute {
         self.header[5]
     }
 
-    fn scope(&self) -> u8 {
+    pub(super) fn scope(&self) -> u8 {
         self.header[6]
     }
 
-    fn link_index(&self) -> Option<u32> {
+    pub(super) fn link_index(&self) -> Option<u32> {
         find_word(&self.attributes, RTA_OIF).map(u32::from_ne_bytes)
     }
 
@@ -118,13 +123,32 @@ impl StaticRoute {
         self.header[4] == libc::RT_TABLE_MAIN
     }
 
-    fn has_same_destination(&self, other: &Self) -> bool {
+    pub(super) fn has_same_destination(&self, other: &Self) -> bool {
         let key = |route: &Self| [RTA_DST, RTA_TABLE].map(|a| find_word(&route.attributes, a));
         self.prefix_len() == other.prefix_len() && key(self) == key(other)
     }
 
-    fn competes_with(&self, other: &Self) -> bool {
+    pub(super) fn competes_with(&self, other: &Self) -> bool {
         self.metric == other.metric && self.has_same_destination(other)
+    }
+
+    pub(super) fn precedes(&self, other: &Self) -> bool {
+        self.placement == Placement::First && self.competes_with(other)
+    }
+
+    pub(super) fn next_hop(&self) -> NextHop {
+        [RTA_GATEWAY, RTA_OIF].map(|kind| find_word(&self.attributes, kind).unwrap_or_default())
+    }
+
+    pub(super) fn source(&self) -> Option<Ipv4Addr> {
+        self.source
+    }
+
+    pub(super) fn is_substitute_for(&self, original: &Self) -> bool {
+        self.has_same_destination(original)
+            && self.next_hop() == original.next_hop()
+            && self.source != original.source
+            && matches!(self.metric.checked_sub(original.metric), Some(0 | 1))
     }
 
     /// Returns the route without its source, or `None` if the host does not need it beside its
@@ -139,7 +163,7 @@ impl StaticRoute {
             Some(IpAddr::V4(own)) => self.source = Some(own),
             _ if self.protocol() == libc::RTPROT_KERNEL => return None,
             _ if routes.iter().any(|route| route.has_same_destination(&self)) => return None,
-            // A script may add such a route at each start, which fails if its metric is taken. In
+            // A resource may add such a route at each start, which fails if its metric is taken. In
             // other tables, the kernel may keep the original.
             _ if self.prefix_len() > 0 && self.is_in_main_table() => {
                 self.metric = self.metric.saturating_add(1);
@@ -147,6 +171,15 @@ impl StaticRoute {
             _ => {}
         }
         Some(self)
+    }
+}
+
+impl fmt::Display for StaticRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let network = Ipv4Addr::from(find_word(&self.attributes, RTA_DST).unwrap_or_default());
+        write!(f, "{network}/{}", self.prefix_len())?;
+        let gateway = find_word(&self.attributes, RTA_GATEWAY).map(Ipv4Addr::from);
+        gateway.map_or(Ok(()), |gateway| write!(f, " via {gateway}"))
     }
 }
 
@@ -170,78 +203,85 @@ pub(super) struct AddressListing {
     addresses: Vec<AssignedAddress>,
     /// The sources of the routes, if a deletion has listed them.
     route_sources: Option<Vec<Ipv4Addr>>,
-    /// The current deletion removes the last IPv4 address of its link.
-    has_emptied_link: bool,
     expires_at: Duration,
 }
 
+/// The routing before the deletion of an address.
+#[derive(Default)]
+pub(super) struct RouteLoss {
+    table: Vec<StaticRoute>,
+    /// The routes that have the address as their source.
+    unusable: Vec<StaticRoute>,
+    /// What may work without the address. Routes to neighbours come first, because a gateway may
+    /// need them.
+    replacements: Vec<StaticRoute>,
+}
+
 impl VipManager {
-    /// Returns what replaces the routes that would go with this IPv4 address. Call it just before
-    /// the deletion.
-    pub(super) fn find_endangered_routes(
+    /// Call it just before the deletion of an IPv4 address. Returns `None` if that is absent.
+    pub(super) fn predict_route_loss(
         &mut self,
         link: Link,
         address: IpAddr,
         prefix_len: u8,
-    ) -> Vec<StaticRoute> {
+    ) -> Option<RouteLoss> {
         let recent = self.address_listing.take().filter(|listing| monotonic() < listing.expires_at);
-        let Some(mut listing) = recent.or_else(|| {
-            let (addresses, expires_at) =
-                (self.list_addresses().ok()?, monotonic() + MAX_LISTING_AGE);
-            Some(AddressListing {
-                addresses,
-                route_sources: None,
-                has_emptied_link: false,
-                expires_at,
-            })
-        }) else {
-            return Vec::new();
-        };
-        let routes = listing.remove_address(link, address, prefix_len, &mut self.deferred_routes);
-        self.address_listing = Some(listing);
-        routes
+        let listing = recent.or_else(|| {
+            let addresses = self.list_addresses().ok()?;
+            let expires_at = monotonic() + MAX_LISTING_AGE;
+            Some(AddressListing { addresses, route_sources: None, expires_at })
+        })?;
+        let listing = self.address_listing.insert(listing);
+        listing.remove_address(link, address, prefix_len, &self.route_store)
     }
 
-    /// Defers the routes whose gateway is not reachable with the remaining addresses. Call it just
-    /// after the deletion of an address on `link`.
-    pub(super) fn restore_static_routes(&mut self, link: Link, routes: Vec<StaticRoute>) {
-        for route in routes {
-            if self.add_route(&route) == Err(Errno::ENETUNREACH)
-                && route.placement != Placement::Exclusive
-            {
-                self.deferred_routes.push(route);
+    /// Call it just after the deletion. Saves the routes that need the address.
+    pub(super) fn repair_route_loss(&mut self, link: Link, loss: RouteLoss) {
+        let RouteLoss { table, mut unusable, replacements } = loss;
+        let mut substitutes = Vec::new();
+        for route in replacements {
+            let is_substitute = route.placement == Placement::Exclusive;
+            // The table omits the default route of a routing daemon.
+            let is_default = route.prefix_len() == 0 && route.is_in_main_table();
+            if is_substitute && is_default && has_ipv4_default_route() {
+                continue;
+            }
+            match self.add_route(&route) {
+                Ok(()) if is_substitute => substitutes.push(route),
+                Ok(()) | Err(Errno::EEXIST) => {}
+                Err(_) if is_substitute => {} // its original is saved
+                Err(Errno::ENETUNREACH | Errno::ENETDOWN) => unusable.push(route),
+                Err(errno) => {
+                    self.route_store.warn(RouteWarning::NotRestored(route.to_string(), errno));
+                }
             }
         }
-        if self.address_listing.as_mut().is_some_and(|l| std::mem::take(&mut l.has_emptied_link)) {
-            self.save_deferred_routes(link);
-        }
+        self.route_store.save_deleted_routes(link, unusable, &substitutes, &table);
     }
 
-    /// Call it after each addition of an address.
-    pub(super) fn restore_deferred_routes(&mut self, link: Link, address: IpAddr) {
-        let has_source = |route: &StaticRoute| route.source.is_some_and(|ip| ip == address);
-        let is_due = |r: &mut StaticRoute| has_source(r) || r.is_on(link);
-        let mut routes: Vec<_> = self.deferred_routes.extract_if(.., is_due).collect();
-        routes.sort_by_key(|route| Reverse(route.scope()));
-        for route in routes {
-            // Its gateway or its source may need another address.
-            if matches!(self.add_route(&route), Err(Errno::ENETUNREACH | Errno::EINVAL)) {
-                self.deferred_routes.push(route);
-            }
-        }
-    }
-
-    fn add_route(&mut self, route: &StaticRoute) -> Result<(), Errno> {
+    pub(super) fn add_route(&mut self, route: &StaticRoute) -> Result<(), Errno> {
         let placement = match route.placement {
             Placement::First => 0,
             Placement::Last => NLM_F_APPEND,
             Placement::Exclusive => NLM_F_EXCL,
         };
-        let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | placement;
+        self.send_route_request(libc::RTM_NEWROUTE, NLM_F_CREATE | placement, route)
+    }
+
+    pub(super) fn delete_route(&mut self, route: &StaticRoute) -> Result<(), Errno> {
+        self.send_route_request(libc::RTM_DELROUTE, 0, route)
+    }
+
+    fn send_route_request(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        route: &StaticRoute,
+    ) -> Result<(), Errno> {
         let seq = self.route_socket.next_seq();
         let out = &mut self.route_socket.request_buffer;
         out.clear();
-        out.start_message(libc::RTM_NEWROUTE, flags, seq, &route.header);
+        out.start_message(kind, NLM_F_REQUEST | NLM_F_ACK | flags, seq, &route.header);
         for (kind, payload) in parse_attrs(&route.attributes) {
             if RESTORED_ATTRIBUTES.contains(&kind) {
                 out.put_attr(kind, payload);
@@ -258,52 +298,41 @@ impl VipManager {
 }
 
 impl AddressListing {
-    /// Returns the routes to restore. Those to neighbours come first, because a gateway may need
-    /// them. Adds the routes that have `address` as their source to `deferred`.
     fn remove_address(
         &mut self,
         link: Link,
         address: IpAddr,
         prefix_len: u8,
-        deferred: &mut Vec<StaticRoute>,
-    ) -> Vec<StaticRoute> {
-        let Self { addresses, route_sources, has_emptied_link, .. } = self;
-        let is_target = |a: &mut AssignedAddress| {
-            a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len)
-        };
-        if addresses.extract_if(.., is_target).count() == 0 {
-            return Vec::new();
-        }
+        store: &RouteStore,
+    ) -> Option<RouteLoss> {
+        let Self { addresses, route_sources, expires_at } = self;
+        let is_target =
+            |a: &AssignedAddress| a.is_on(link) && (a.ip, a.prefix_len) == (address, prefix_len);
+        addresses.remove(addresses.iter().position(is_target)?);
         let is_source_gone = addresses.iter().all(|a| a.ip != address);
         let is_lost = |source: Ipv4Addr| is_source_gone && source == address;
         let is_last = !addresses.iter().any(|a| a.is_ipv4_on(link));
-        *has_emptied_link = is_last;
         if !is_last && route_sources.as_ref().is_some_and(|all| !all.iter().copied().any(is_lost)) {
-            return Vec::new();
+            return Some(RouteLoss::default());
         }
-        let mut routes = list_static_routes();
-        for route in &mut routes {
-            if deferred.iter().any(|d| d.placement == Placement::First && d.competes_with(route)) {
-                route.placement = Placement::Last;
-            }
+        let mut table = list_static_routes();
+        *expires_at = monotonic() + MAX_LISTING_AGE; // a slow dump must not expire itself
+        *route_sources = Some(table.iter().filter_map(|route| route.source).collect());
+        for route in table.iter_mut().filter(|route| store.has_predecessor_of(route)) {
+            route.placement = Placement::Last;
         }
-        *route_sources = Some(routes.iter().filter_map(|route| route.source).collect());
-        let (lost, routes): (Vec<_>, Vec<_>) =
-            routes.into_iter().partition(|route| route.source.is_some_and(is_lost));
-        deferred.extend(lost.iter().filter(|r| r.protocol() != libc::RTPROT_KERNEL).cloned());
-        let mut endangered: Vec<_> =
-            lost.into_iter().filter_map(|r| r.into_substitute(addresses, &routes)).collect();
-        endangered.extend(routes.into_iter().filter(|r| is_last && r.is_configured_on(link)));
-        endangered.sort_by_key(|route| Reverse(route.scope()));
-        endangered
+        let (mut unusable, others): (Vec<_>, Vec<_>) =
+            table.iter().cloned().partition(|route| route.source.is_some_and(is_lost));
+        let substitute = |route: &StaticRoute| route.clone().into_substitute(addresses, &others);
+        let mut replacements: Vec<_> = unusable.iter().filter_map(substitute).collect();
+        replacements.extend(others.into_iter().filter(|r| is_last && r.is_configured_on(link)));
+        replacements.sort_by_key(|route| Reverse(route.scope()));
+        unusable.retain(|route| route.protocol() != libc::RTPROT_KERNEL);
+        Some(RouteLoss { table, unusable, replacements })
     }
 }
 
-pub(super) fn list_configured_routes(link: Link) -> Vec<StaticRoute> {
-    list_static_routes().into_iter().filter(|route| route.is_configured_on(link)).collect()
-}
-
-fn list_static_routes() -> Vec<StaticRoute> {
+pub(super) fn list_static_routes() -> Vec<StaticRoute> {
     let mut routes = Vec::<StaticRoute>::new();
     // The dump of a full Internet table is cut short, which would leave a shared socket busy.
     let Ok(mut socket) = NetlinkSocket::open(NetlinkFamily::Route) else { return routes };
@@ -353,7 +382,6 @@ mod tests {
                 "172.21.0.0/16 via 10.9.0.253 dev v0 metric 1",
             ];
             assert_eq!(routes.lines().map(str::trim).collect::<Vec<_>>(), expected, "{ip}");
-            vip.deferred_routes.clear();
         }
     }
 
@@ -384,28 +412,6 @@ mod tests {
     }
 
     #[test]
-    fn route_that_needs_the_address_returns_with_it() {
-        if !tierce_tests::skip::has_root() {
-            return;
-        }
-        enter_namespace_with(&[]);
-        let (mut vip, ip) = (VipManager::open().unwrap(), "10.9.0.100".parse().unwrap());
-        let link = vip.find_link("v0").unwrap();
-        vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
-        run_ip("route add default via 10.9.0.254");
-        for _ in 0..2 {
-            vip.delete_address(link, ip, 24).unwrap();
-            vip.delete_address(link, ip, 24).unwrap();
-            assert_eq!(run_ip("-4 route show default"), "");
-            vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
-            assert!(run_ip("-4 route show default").starts_with("default via 10.9.0.254 dev v0"));
-        }
-        run_ip("route del default");
-        vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
-        assert_eq!(run_ip("-4 route show default"), "", "a renewal has restored it");
-    }
-
-    #[test]
     fn stop_and_start_keep_the_order_of_equal_routes() {
         if !tierce_tests::skip::has_root() {
             return;
@@ -421,6 +427,7 @@ mod tests {
         let start = |vip: &mut VipManager, services: [(Link, IpAddr); 2]| {
             for (link, ip) in services {
                 vip.add_address(link, ip, 24, Duration::from_secs(50)).unwrap();
+                vip.restore_saved_routes();
             }
         };
         start(&mut vip, services);

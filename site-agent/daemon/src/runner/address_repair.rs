@@ -25,6 +25,7 @@ const MIN_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
 /// A neighbour that misses an announcement, or a change of our MAC address, keeps its stale entry
 /// for up to hours. So renewals repeat the announcement.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+const ROUTE_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// A flush has ended when no address has gone missing for this long.
 const FLUSH_SETTLE_TIME: Duration = Duration::from_millis(250);
 
@@ -147,6 +148,7 @@ pub(super) struct AddressWriter {
     listed_at: HolderTime,
     flush_detector: FlushDetector,
     next_announcements: BTreeMap<IpAddr, HolderTime>,
+    next_route_saves: BTreeMap<IpAddr, HolderTime>,
 }
 
 impl AddressWriter {
@@ -159,6 +161,7 @@ impl AddressWriter {
             listed_at: HolderTime::default(),
             flush_detector: FlushDetector::default(),
             next_announcements: BTreeMap::new(),
+            next_route_saves: BTreeMap::new(),
         }
     }
 
@@ -270,11 +273,11 @@ impl AddressWriter {
             self.vip.delete_address(link, ip, copy.prefix_len)?;
             is_intact = false;
         }
-        if !is_intact {
-            self.vip.load_saved_routes(link);
-        }
         if let Some(lost_route) = self.vip.add_address(link, ip, prefix_len, lifetime)? {
             tracing::warn!(%ip, "{lost_route}");
+        }
+        if !is_intact && has_listing {
+            self.vip.restore_saved_routes();
         }
         self.target.record_assignment(ip, lifetime);
         if has_placeholder && prefix_len != 32 {
@@ -293,18 +296,27 @@ impl AddressWriter {
             if let Ok(links) = self.vip.find_answering_links(&self.assigned, link, ip) {
                 self.announce_while_leased(&links, refresh);
             }
-            if self.should_save_routes(link, ip) {
-                self.vip.save_routes(link);
-            }
         }
+        if self.next_route_saves.get(&ip).is_none_or(|at| now >= *at) {
+            self.next_route_saves.insert(ip, now + ROUTE_SAVE_INTERVAL);
+            self.save_routes(link, ip);
+        }
+        super::endpoints::log_route_warnings(&self.vip);
         Ok(())
     }
 
-    /// True for the first IPv4 address of a link that has only service addresses.
-    fn should_save_routes(&self, link: Link, ip: IpAddr) -> bool {
-        let mut addresses = self.assigned.iter().filter(|a| a.is_ipv4_on(link));
-        addresses.next().is_some_and(|first| first.ip == ip)
-            && addresses.all(|a| self.target.records().held.contains_key(&a.ip))
+    /// Acts only for the first IPv4 address of `link`, so that one listing serves all of them.
+    fn save_routes(&self, link: Link, ip: IpAddr) {
+        let addresses = || self.assigned.iter().filter(|a| a.is_ipv4_on(link));
+        let is_held = |a: &&AssignedAddress| self.target.records().held.contains_key(&a.ip);
+        if addresses().find(is_held).is_none_or(|first| first.ip != ip) {
+            return;
+        }
+        if addresses().all(|a| is_held(&a)) {
+            self.vip.route_store().save_link_routes(link);
+        } else {
+            self.vip.route_store().forget_link_routes(link);
+        }
     }
 }
 

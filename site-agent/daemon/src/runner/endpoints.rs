@@ -16,7 +16,9 @@ use std::time::Duration;
 use tierce_api::control::RouteView;
 use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config};
-use tierce_gate::vip::{ANNOUNCE_SCHEDULE, AssignedAddress, Link, VipError, VipManager};
+use tierce_gate::vip::{
+    ANNOUNCE_SCHEDULE, AssignedAddress, Link, RouteStore, VipError, VipManager,
+};
 use tierce_gate::{Deadline, Gate, GateError, IntentStore, ShutPolicy};
 use tierce_reconciler::Reconciler;
 use tierce_ticket::ids::Term;
@@ -79,7 +81,7 @@ pub(crate) struct Endpoints {
     gate: LazyHandle<Gate>,
     gate_intents: IntentStore,
     vip_manager: LazyHandle<VipManager>,
-    route_directory: PathBuf,
+    route_store_path: PathBuf,
     address_refresher: Option<AddressRefresher>,
     pub(super) address_repair: AddressRepairTarget,
     addresses_refreshed_at: HolderTime,
@@ -95,7 +97,7 @@ impl Endpoints {
             gate_intents: IntentStore::new(&config.runtime_dir()),
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
-            route_directory: config.runtime_dir().join("routes"),
+            route_store_path: config.runtime_dir().join("routes"),
             address_refresher: None,
             address_repair: AddressRepairTarget::default(),
             addresses_refreshed_at: HolderTime::default(),
@@ -137,8 +139,8 @@ impl Endpoints {
     }
 
     fn open_address_sockets(&mut self) -> Result<VipManager, EndpointError> {
-        let open =
-            || VipManager::open().map(|v| v.with_route_directory(self.route_directory.clone()));
+        let store = RouteStore::open(self.route_store_path.clone());
+        let open = || VipManager::open().map(|vip| vip.with_route_store(store.clone()));
         let writer = AddressWriter::new(open()?, self.address_repair.clone());
         self.address_refresher = Some(spawn_address_refresher(writer)?);
         Ok(open()?)
@@ -198,7 +200,6 @@ impl Endpoints {
         term: Term,
         deadline: Option<HolderTime>,
     ) -> Result<Vec<(AddressConfig, EndpointError)>, EndpointError> {
-        self.load_saved_routes(settings);
         let mut skipped = Vec::new();
         for address in &settings.addresses {
             let deadline = if settings.lease_loss_action == LeaseLossAction::Freeze {
@@ -218,6 +219,11 @@ impl Endpoints {
                 result => result?,
             }
         }
+        if settings.addresses.iter().any(|address| address.interface.is_some()) {
+            let vip = self.vip_manager()?;
+            vip.restore_saved_routes();
+            log_route_warnings(vip);
+        }
         self.announce_address(settings);
         tracing::debug!(ticket = %settings.name, %term, "address open");
         for route in &settings.routes {
@@ -225,16 +231,6 @@ impl Endpoints {
         }
         tracing::debug!(ticket = %settings.name, %term, "routes announced");
         Ok(skipped)
-    }
-
-    fn load_saved_routes(&mut self, settings: &TicketSettings) {
-        let Ok(vip) = self.vip_manager() else { return };
-        let names = settings.addresses.iter().filter_map(|address| address.interface.as_ref());
-        for name in names.collect::<BTreeSet<_>>() {
-            if let Ok(link) = vip.find_link(name) {
-                vip.load_saved_routes(link);
-            }
-        }
     }
 
     fn open_gate(
@@ -350,7 +346,10 @@ impl Endpoints {
 
     /// Shuts the gates and removes the addresses. Tries all, and returns the first failure.
     pub(crate) fn shut(&mut self, settings: &TicketSettings) -> Result<(), EndpointError> {
-        let results = settings.addresses.iter().map(|address| self.shut_address(settings, address));
+        // A removal may read the routing table, which must not delay another address's gate.
+        let addresses = settings.addresses.iter();
+        let gates: Vec<_> = addresses.map(|a| (a, self.shut_gate(settings, a))).collect();
+        let results = gates.into_iter().map(|(address, gate)| self.finish_shut(address, gate));
         results.fold(Ok(()), Result::and)
     }
 
@@ -359,11 +358,30 @@ impl Endpoints {
         settings: &TicketSettings,
         address: &AddressConfig,
     ) -> Result<(), EndpointError> {
-        let gate_result = match &mut self.gate {
+        let gate_result = self.shut_gate(settings, address);
+        self.finish_shut(address, gate_result)
+    }
+
+    /// Returns `None` if the address has no gate.
+    fn shut_gate(
+        &mut self,
+        settings: &TicketSettings,
+        address: &AddressConfig,
+    ) -> Option<Result<(), GateError>> {
+        let result = match &mut self.gate {
             LazyHandle::Ready(gate) if is_gated(settings, address) => Some(gate.shut(address.ip)),
             _ => None,
         };
         tracing::debug!(ticket = %settings.name, "address shut");
+        result
+    }
+
+    /// Removes the address, and ends its connections.
+    fn finish_shut(
+        &mut self,
+        address: &AddressConfig,
+        gate_result: Option<Result<(), GateError>>,
+    ) -> Result<(), EndpointError> {
         let delete_result = self.delete_address(address);
         if gate_result.is_some() || address.interface.is_some() {
             self.connection_cleanup.reset_sockets(address.ip);
@@ -386,7 +404,11 @@ impl Endpoints {
         let (Some(name), Ok(vip)) = (&address.interface, self.vip_manager()) else { return Ok(()) };
         match vip.find_link_of_address(name, address.ip) {
             Err(VipError::NoInterface(_)) => Ok(()), // the address is gone too
-            link => Ok(vip.delete_address(link?, address.ip, prefix_length(address))?),
+            link => {
+                let result = vip.delete_address(link?, address.ip, prefix_length(address));
+                log_route_warnings(vip);
+                Ok(result?)
+            }
         }
     }
 
@@ -529,6 +551,12 @@ pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, Endpoin
         }
     }
     Ok(addresses)
+}
+
+pub(super) fn log_route_warnings(vip: &VipManager) {
+    for warning in vip.route_store().take_warnings() {
+        tracing::warn!("{warning}");
+    }
 }
 
 fn spawn_address_refresher(mut writer: AddressWriter) -> Result<AddressRefresher, EndpointError> {

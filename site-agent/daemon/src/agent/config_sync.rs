@@ -40,7 +40,7 @@ use crate::reload::{
     find_protection_regression, note_reload, reject_gate_on_host_source, reject_second_ospf_speaker,
 };
 use crate::report::build_redactor;
-use crate::routes::{find_graceful_restart_requests, find_unannounceable_routes};
+use crate::routes::find_unusable_new_routes;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::AgentContext;
 
@@ -175,10 +175,7 @@ impl Agent {
         {
             refused.push(format!("{member} cannot be reached from {socket}; restart the agent"));
         }
-        let reasons = self.renew_while(Box::pin(find_unannounceable_routes(&old, &new))).await;
-        refused.extend(reasons);
-        refused
-            .extend(self.renew_while(Box::pin(find_graceful_restart_requests(&old, &new))).await);
+        refused.extend(self.renew_while(Box::pin(find_unusable_new_routes(&old, &new))).await);
         refused.extend(self.renew_while(Box::pin(reject_new_duplicates(&old, &new))).await.err());
         if !refused.is_empty() {
             return Err(ReloadError::UnsupportedChanges(refused));

@@ -9,7 +9,7 @@ use tierce_api::control::{RoutePeer, RouteView};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::limits::DEFAULT_BGP_HOLD_TIME;
 use tierce_config::speakers::RouteConfigError;
-use tierce_config::{AddressConfig, Config, RouteConfig};
+use tierce_config::{AddressConfig, Config, RouteConfig, TicketConfig};
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_routing::{
@@ -19,6 +19,8 @@ use tierce_routing::{
 use tierce_routing_daemons::PreflightCheck;
 use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
+
+use super::frr::grade_connected_route;
 
 const BFD_CHECK_NAME: &str = "BFD";
 const DELAY_CHECK_NAME: &str = "delay";
@@ -88,32 +90,29 @@ pub(crate) fn has_pending_export(routes: &[RouteView]) -> bool {
     checks.any(|check| check.name == PENDING_EXPORT_CHECK_NAME)
 }
 
-/// Explains each daemon that would announce a new BGP route with graceful restart. Once it has
-/// failed, a router may prefer its stale route to the next holder's for minutes. A daemon that does
-/// not answer in time passes.
-pub(crate) async fn find_graceful_restart_requests(old: &Config, new: &Config) -> Vec<String> {
+/// Explains why a reload must refuse its new routes: FRR would not send one, or a daemon asks for
+/// BGP graceful restart. A router may then prefer a failed site's route for minutes. A daemon that
+/// does not answer in time passes, because its later checks report both faults.
+pub(crate) async fn find_unusable_new_routes(old: &Config, new: &Config) -> Vec<String> {
     const TIMEOUT: Duration = Duration::from_secs(2);
-    let subject = DiagnosticSubject::Daemon(PreflightCheck::GracefulRestart);
-    let (mut reasons, mut checked, deadline) = (Vec::new(), Vec::new(), Instant::now() + TIMEOUT);
+    let graceful_restart = DiagnosticSubject::Daemon(PreflightCheck::GracefulRestart);
+    let (mut reasons, deadline) = (BTreeSet::new(), Instant::now() + TIMEOUT);
     for ticket in &new.tickets {
-        for route in ticket.routes() {
-            let (RouteConfig::Router(router), prefix) = (&route, route.prefix()) else { continue };
-            let Ok(config) = router.to_daemon_config() else { continue };
-            let sessions = (config.daemon.clone(), prefix.addr().is_ipv4());
-            if router.speaks != RoutingProtocol::Bgp
-                || checked.contains(&sessions)
-                || old.ticket(&ticket.name).is_some_and(|t| t.routes().contains(&route))
-            {
-                continue;
-            }
-            checked.push(sessions);
-            let backend = Backend::Daemon(config);
-            let status = Box::pin(preflight(&backend, prefix, deadline)).await.unwrap_or_default();
-            let mut failures = status.diagnostics.iter().filter(|d| d.grade == PreflightGrade::Bad);
-            reasons.extend(failures.find(|d| d.subject == subject).map(|d| d.text.clone()));
+        let old_routes = old.ticket(&ticket.name).map_or_default(TicketConfig::routes);
+        for route in ticket.routes().iter().filter(|route| !old_routes.contains(route)) {
+            let (RouteConfig::Router(router), prefix) = (route, route.prefix()) else { continue };
+            let Ok(backend) = router.to_daemon_config().map(Backend::Daemon) else { continue };
+            let mut status =
+                Box::pin(preflight(&backend, prefix, deadline)).await.unwrap_or_default();
+            reasons.extend(grade_connected_route(&mut status, prefix, &ticket.addresses));
+            let is_refused = |d: &Diagnostic| {
+                (d.grade, &d.subject) == (PreflightGrade::Bad, &graceful_restart)
+                    && router.speaks == RoutingProtocol::Bgp
+            };
+            reasons.extend(status.diagnostics.into_iter().filter(is_refused).map(|d| d.text));
         }
     }
-    reasons
+    reasons.into_iter().collect()
 }
 
 /// Returns one warning for each router whose BFD stays down. That is no fault, because the routes
@@ -217,7 +216,7 @@ pub async fn preflight_route(
     };
     match preflight(&backend, route.prefix(), Instant::now() + timeout).await {
         Ok(mut status) => {
-            super::frr::grade_connected_route(&mut status, route.prefix(), addresses);
+            grade_connected_route(&mut status, route.prefix(), addresses);
             route_view(route, status)
         }
         Err(error) => failed_route_view(route, error),

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use tierce_config::{AddressConfig, Config, RouteConfig};
-use tierce_routing::{Backend, DiagnosticSubject, IpNet, PreflightGrade, RouteStatus, preflight};
+use tierce_config::{AddressConfig, RouteConfig};
+use tierce_routing::{DiagnosticSubject, IpNet, PreflightGrade, RouteStatus};
 use tierce_routing_daemons::frr::withdraw_orphans;
 use tierce_routing_daemons::{DaemonSettings, FrrSettings, PreflightCheck, RoutingProtocol};
 use tierce_sys::task::spawn_blocking;
@@ -153,28 +153,6 @@ pub(super) fn grade_connected_route(
          address's own prefix, or with BGP set `no bgp network import-check` in FRR"
     );
     Some(diagnostic.text.clone())
-}
-
-/// Explains each new route that FRR would not send. A route passes if FRR does not answer.
-pub(crate) async fn find_unannounceable_routes(old: &Config, new: &Config) -> Vec<String> {
-    let (mut reasons, deadline) = (Vec::new(), Instant::now() + FRR_REQUEST_TIMEOUT);
-    for ticket in &new.tickets {
-        for route in ticket.routes() {
-            let (RouteConfig::Router(router), prefix) = (&route, route.prefix()) else { continue };
-            let Ok(config) = router.to_daemon_config() else { continue };
-            if !matches!(config.daemon, DaemonSettings::Frr(_))
-                || !lacks_connected_route(prefix, &ticket.addresses)
-                || old.ticket(&ticket.name).is_some_and(|t| t.routes().contains(&route))
-            {
-                continue;
-            }
-            let backend = Backend::Daemon(config);
-            let mut status =
-                Box::pin(preflight(&backend, prefix, deadline)).await.unwrap_or_default();
-            reasons.extend(grade_connected_route(&mut status, prefix, &ticket.addresses));
-        }
-    }
-    reasons
 }
 
 #[cfg(test)]

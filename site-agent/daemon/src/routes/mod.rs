@@ -27,10 +27,9 @@ use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
 use crate::endpoint_report::RemotePrefixes;
 pub(crate) use diagnostics::{
-    bfd_warnings, describe_slow_announcement, find_graceful_restart_requests, has_pending_export,
+    bfd_warnings, describe_slow_announcement, find_unusable_new_routes, has_pending_export,
 };
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
-pub(crate) use frr::find_unannounceable_routes;
 
 pub use tierce_config::speakers::RouteConfigError;
 

@@ -90,9 +90,13 @@ impl FrrClient {
             {
                 format!("access list {list}")
             } else if let Some(map) = &neighbour.outbound_route_map
-                && self.route_map_denies(map, prefix, deadline).await?
+                && self.route_map_permits(map, prefix, deadline).await? == Some(false)
             {
                 format!("route map {map}")
+            } else if let Some(map) = &neighbour.withholding_route_map
+                && self.route_map_permits(map, prefix, deadline).await? == Some(true)
+            {
+                format!("advertise-map {map}")
             } else {
                 return Ok(None);
             };
@@ -107,14 +111,16 @@ impl FrrClient {
         Ok(first_filter)
     }
 
-    async fn route_map_denies(
+    /// Returns `None` if a clause that may decide cannot be evaluated.
+    async fn route_map_permits(
         &mut self,
         name: &str,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<bool, RouterError> {
+    ) -> Result<Option<bool>, RouterError> {
         let text = self.query_despite_warning(&format!("show route-map {name}"), deadline).await?;
-        let Some(entries) = parse_route_map(&text, prefix) else { return Ok(false) };
+        let Some(entries) = parse_route_map(&text, prefix) else { return Ok(None) };
+        let mut may_be_denied = false;
         for entry in entries {
             let mut clause_results = vec![(!entry.has_other_matches).then_some(true)];
             if let Some(list) = &entry.prefix_list {
@@ -123,12 +129,18 @@ impl FrrClient {
             if let Some(list) = &entry.access_list {
                 clause_results.push(self.access_list_permits(list, prefix, deadline).await?);
             }
-            let may_match = !clause_results.contains(&Some(false));
-            if may_match && (entry.is_permit || !clause_results.contains(&None)) {
-                return Ok(!entry.is_permit);
+            if clause_results.contains(&Some(false)) {
+                continue;
+            }
+            match (entry.is_permit, clause_results.contains(&None)) {
+                (true, is_uncertain) => {
+                    return Ok((!is_uncertain && !may_be_denied).then_some(true));
+                }
+                (false, false) => break,
+                (false, true) => may_be_denied = true,
             }
         }
-        Ok(true)
+        Ok(Some(false))
     }
 
     /// Returns `None` if this version of FRR cannot tell. A missing list permits nothing.

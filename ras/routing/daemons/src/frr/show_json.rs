@@ -23,6 +23,8 @@ pub struct Neighbour {
     pub outbound_prefix_list: Option<String>,
     pub outbound_access_list: Option<String>,
     pub outbound_route_map: Option<String>,
+    /// The `advertise-map` whose condition is not met, so that bgpd withholds what it permits.
+    pub withholding_route_map: Option<String>,
     /// bgpd holds each update for this neighbour back by up to this time.
     pub advertisement_interval: Duration,
 }
@@ -36,6 +38,7 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
         let family_info = &neighbour["addressFamilyInfo"][section.as_str()];
         let mode = neighbour["gracefulRestartInfo"]["localGrMode"].as_str().unwrap_or_default();
         let filter_name = |key| family_info.get(key)?.as_str().map(str::to_owned);
+        let conditional = &family_info["advertiseMap"];
         let offers = &neighbour["neighborCapabilities"]["multiprotocolExtensions"];
         let is_received =
             |offer: &Value| offer["advertisedAndReceived"] == true || offer["received"] == true;
@@ -55,6 +58,10 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
             outbound_prefix_list: filter_name("outgoingUpdatePrefixFilterList"),
             outbound_access_list: filter_name("outgoingUpdateNetworkFilterList"),
             outbound_route_map: filter_name("routeMapForOutgoingAdvertisements"),
+            withholding_route_map: conditional["advertiseMap"]
+                .as_str()
+                .filter(|_| conditional["advertiseStatus"] == "Withdraw")
+                .map(str::to_owned),
             advertisement_interval: Duration::from_millis(
                 neighbour["minBtwnAdvertisementRunsTimerMsecs"].as_u64().unwrap_or(0),
             ),

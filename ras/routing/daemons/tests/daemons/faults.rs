@@ -82,6 +82,29 @@ fn preflight_predicts_the_outbound_lists_of_frr() {
 }
 
 #[test]
+fn preflight_finds_a_conditional_advertisement_that_withholds_the_prefix() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/bgpd"]) else { return };
+    let options = "ip prefix-list A permit 192.0.2.10/32\nip prefix-list B permit 203.0.113.0/24\n\
+        route-map A permit 10\n match ip address prefix-list A\nexit\n\
+        route-map B permit 10\n match ip address prefix-list B\nexit\n\
+        router bgp 65001\n no bgp ebgp-requires-policy\n bgp conditional-advertisement timer 5\n \
+        address-family ipv4 unicast\n neighbor 10.9.0.2 advertise-map A exist-map B\n \
+        exit-address-family\nexit\n";
+    let site = SiteDaemon::frr_bgp(&lab, options);
+    lab.run_at_site(async || {
+        site.start();
+        let is_withheld = async |prefix| {
+            let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+            let result = router.preflight(parse_prefix(prefix), default_deadline()).await;
+            result.iter().flatten().any(|check| check.message.contains("advertise-map A"))
+        };
+        wait_for_async("FRR's first scan", WAIT_TIMEOUT, async || is_withheld(SERVICE_V4).await)
+            .await;
+        assert!(!is_withheld("192.0.2.11/32").await);
+    });
+}
+
+#[test]
 fn preflight_finds_a_stub_area_in_frr() {
     let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
     let site = SiteDaemon::frr_ospf(&lab, "router ospf\n area 0.0.0.1 stub\nexit\n");

@@ -173,7 +173,8 @@ fn describe_failed_route_check(status: &LocalTicketStatus) -> Option<String> {
 pub(crate) fn route_failure_reason(route: &RouteView) -> Option<String> {
     let mut failures = route.checks.iter().filter_map(Check::failure);
     if route.peers.iter().any(|peer| peer.up) {
-        return failures.find(|f| f.cause == Cause::Unreachable).map(|f| f.text.clone());
+        let failure = failures.find(|f| f.cause == Cause::Unreachable)?;
+        return describe_slow_announcement(route).or_else(|| Some(failure.text.clone()));
     }
     let failed_check = || failures.find(|f| f.cause != Cause::ProbeFailed).map(|f| f.text.clone());
     describe_unusable_routers(route).or_else(failed_check)

@@ -87,6 +87,7 @@ pub(crate) type ProbeKey = (String, usize);
 pub(crate) struct StartStopStats {
     pub(crate) last_start_duration: Option<Duration>,
     pub(crate) last_stop_duration: Option<Duration>,
+    pub(crate) last_stopped_at: Option<Instant>,
     pub(crate) consecutive_failed_starts: u32,
 }
 

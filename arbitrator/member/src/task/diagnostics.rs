@@ -33,7 +33,7 @@ pub enum DiagnosticMessage {
     MoveCheckResponse { id: u64, obstacle: Option<Finding> },
 }
 
-/// A site's request to test whether clients would reach `ticket` after a move to this site.
+/// A site's request to test whether a move of `ticket` to or from this site would cut clients off.
 #[derive(Debug)]
 pub struct MoveCheckRequest {
     pub ticket: TicketName,
@@ -148,10 +148,10 @@ impl MemberHandle {
         descriptions.await.unwrap_or_default()
     }
 
-    /// Asks `target`, which may be this site, for an obstacle to a move of `ticket` there. Returns
+    /// Asks `target`, which may be this site, for an obstacle to a move of `ticket`. Returns
     /// `None` if it has found none, or if this site has no link to it. The caller needs a timeout,
     /// because a request or a response can be lost.
-    pub async fn check_move_target(
+    pub async fn request_move_check(
         &self,
         target: MemberName,
         ticket: TicketName,
@@ -162,7 +162,7 @@ impl MemberHandle {
         obstacle.await.ok().flatten()
     }
 
-    /// Returns the requests of [`Self::check_move_target`] for this site, from now on.
+    /// Returns the requests of [`Self::request_move_check`] for this site, from now on.
     pub async fn listen_for_move_checks(&self) -> mpsc::Receiver<MoveCheckRequest> {
         let (listener, requests) = mpsc::channel(MOVE_CHECK_QUEUE_CAPACITY);
         let input = DiagnosticInput::ListenForMoveChecks(listener);

@@ -1,20 +1,26 @@
-//! Tests this site's interfaces, routes and names at the request of a planned move.
+//! Tests this site's interfaces, routes and names at the request of a planned move, which asks both
+//! its target and the holder.
 //!
 //! The faults in the ledger can be seconds old, and a new agent withdraws those of its predecessor.
 //! A move that trusted them alone could stop a service in favour of a site that no client reaches.
 
 use std::sync::Arc;
 
+use tierce_api::control::RouteView;
 use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_config::TicketConfig;
 use tierce_gate::vip::VipManager;
-use tierce_remedy::remedy;
+use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_routing_daemons::RoutingProtocol;
 use tierce_sys::task::run_blocking;
 use tierce_ticket::ids::TicketName;
 use tokio::time::timeout;
 
 use crate::health::{find_endpoint_obstacle, find_missing_prerequisites};
-use crate::limits::MOVE_CHECK_TIMEOUT;
+use crate::limits::{MOVE_CHECK_TIMEOUT, OSPF_MIN_LS_INTERVAL};
 use crate::report::{cached_redactor, redact_fault};
+use crate::routes::describe_slow_announcement;
+use crate::runner::LocalTicketStatus;
 use crate::shared::AgentContext;
 
 /// Runs until the member has ended.
@@ -32,6 +38,51 @@ pub(super) async fn serve_move_checks(shared: Arc<AgentContext>) {
 }
 
 async fn check_ticket(shared: &AgentContext, ticket: &TicketName) -> Option<Finding> {
+    let (site, name) = (&shared.member_name, ticket.clone());
+    // The ledger decides the role, because a holder that runs nothing must not object as a standby.
+    let holder = shared.member.inspect(move |member, _| {
+        Some(member.registry()?.ticket_by_name(&name)?.holder()?.site.clone())
+    });
+    let (text, remedy) = if holder.await.flatten().as_ref() == Some(site) {
+        let reason = find_slow_withdrawal(&shared.runner.ticket_status(ticket.as_str()).await?)?;
+        let text = format!("routers could prefer the route of {site} after its stop: {reason}");
+        (text, Tierce::RouteTest.into())
+    } else {
+        let (reason, remedy) = check_standby(shared, ticket).await?;
+        (format!("{site} could not run it: {reason}"), remedy)
+    };
+    let remedy = remedy!("at {site}: {remedy}");
+    let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy);
+    let mut redactor = cached_redactor(&shared.config());
+    Some(finding.redacted_for_ledger(|text| redact_fault(&mut redactor, text)))
+}
+
+/// A timer that delays announcements delays withdrawals too. Between autonomous systems, the newer
+/// term does not win meanwhile.
+fn find_slow_withdrawal(status: &LocalTicketStatus) -> Option<String> {
+    let is_sent = |route: &&RouteView| route.peers.iter().any(|p| p.up && p.metric.is_some());
+    status.routes.iter().filter(is_sent).find_map(describe_slow_announcement)
+}
+
+/// Returns true if the ticket has just left, and OSPF would hold its route back.
+fn is_ospf_route_throttled(shared: &AgentContext, ticket: &TicketName) -> bool {
+    let speaks_ospf = |ticket: &TicketConfig| {
+        ticket.ospf.is_some() || ticket.routers.iter().any(|r| r.speaks == RoutingProtocol::Ospf)
+    };
+    if !shared.config().ticket(ticket.as_str()).is_some_and(speaks_ospf) {
+        return false;
+    }
+    let state = shared.state();
+    let id = state.ticket_names.iter().find(|(_, name)| name.as_str() == ticket.as_str());
+    let stopped_at = id.and_then(|(id, _)| state.start_stop_stats.get(id)?.last_stopped_at);
+    stopped_at.is_some_and(|at| at.elapsed() < OSPF_MIN_LS_INTERVAL)
+}
+
+async fn check_standby(shared: &AgentContext, ticket: &TicketName) -> Option<(String, Remedy)> {
+    if is_ospf_route_throttled(shared, ticket) {
+        let reason = "OSPF lets a route return only 5 s after its withdrawal";
+        return Some((reason.to_owned(), remedy!("wait that long")));
+    }
     shared.runner.check_endpoints(ticket.as_str()).await;
     let (config, name) = (shared.config(), ticket.clone());
     let missing = run_blocking(move || {
@@ -42,11 +93,5 @@ async fn check_ticket(shared: &AgentContext, ticket: &TicketName) -> Option<Find
     });
     let missing = missing.await.unwrap_or_default();
     let status = shared.runner.ticket_status(ticket.as_str()).await?;
-    let (reason, remedy) = find_endpoint_obstacle(&status, missing)?;
-    let site = &shared.member_name;
-    let (text, remedy) =
-        (format!("{site} could not run it: {reason}"), remedy!("at {site}: {remedy}"));
-    let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy);
-    let mut redactor = cached_redactor(&shared.config());
-    Some(finding.redacted_for_ledger(|text| redact_fault(&mut redactor, text)))
+    find_endpoint_obstacle(&status, missing)
 }

@@ -260,12 +260,11 @@ impl Agent {
                 self.handle_start_failure(ticket, term, &reason);
             }
             RunnerEvent::Stopped { ticket, term, elapsed: duration } => {
-                self.shared
-                    .state()
-                    .start_stop_stats
-                    .entry(ticket)
-                    .or_default()
-                    .last_stop_duration = Some(duration);
+                let mut state = self.shared.state();
+                let stats = state.start_stop_stats.entry(ticket).or_default();
+                stats.last_stop_duration = Some(duration);
+                stats.last_stopped_at = Some(Instant::now());
+                drop(state);
                 let name = self.shared.ticket_name(ticket);
                 let (shared, config) = (self.shared.clone(), self.shared.config());
                 let lease_end = self.previous_lease_end;

@@ -18,8 +18,8 @@ use crate::control::response::{self, RequestError, error_view, exit_code, inspec
 use crate::control::wait::CommandGoal;
 use crate::format::saturating_millis;
 use crate::limits::{
-    FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL,
-    MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT,
+    FAULT_WITHDRAWAL_TIMEOUT, HOLDER_CHECK_TIMEOUT, HOUSEKEEPING_INTERVAL,
+    MIN_HEALTH_PUBLISH_INTERVAL, MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -189,13 +189,21 @@ impl RequestContext<'_> {
     ) -> Option<Finding> {
         let limit =
             Duration::from_millis(wait_ms).clamp(MIN_MOVE_CHECK_TIMEOUT, MOVE_CHECK_TIMEOUT);
-        let check = self.shared.member.check_move_target(to.clone(), name.clone());
+        let check = self.shared.member.request_move_check(to.clone(), name.clone());
         let text = format!("{to} tests its interfaces, routes and names; clients are still served");
-        let result = self.with_progress(text, timeout(limit, check)).await;
-        result.unwrap_or_else(|_| {
+        let checks = async { tokio::join!(timeout(limit, check), self.check_holder(name)) };
+        let (result, holder_obstacle) = self.with_progress(text, checks).await;
+        let Ok(obstacle) = result else {
             let text = format!("{to} has not confirmed that clients would reach it");
-            Some(Finding::site_fault(text, remedy!("at {to}: {}", Tierce::Status)))
-        })
+            return Some(Finding::site_fault(text, remedy!("at {to}: {}", Tierce::Status)));
+        };
+        obstacle.or(holder_obstacle)
+    }
+
+    async fn check_holder(&self, name: &TicketName) -> Option<Finding> {
+        let (holder, _) = self.current_holder(name).await?;
+        let check = self.shared.member.request_move_check(holder, name.clone());
+        timeout(HOLDER_CHECK_TIMEOUT, check).await.ok()?
     }
 
     async fn find_reported_obstacle(

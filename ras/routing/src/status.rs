@@ -68,7 +68,7 @@ pub enum DiagnosticSubject {
     Bfd,
     /// One aspect of a routing daemon.
     Daemon(PreflightCheck),
-    /// A repair of a routing daemon's route has not helped, or the OSPF speaker refuses a route.
+    /// A repair of a routing daemon's route has not helped, or an OSPF route reaches no router.
     Drift(RouteDrift),
     /// A routing daemon may run, but has not told the state of its sessions.
     Query,
@@ -208,6 +208,14 @@ impl RouteStatus {
             }
         });
         let mut diagnostics: Vec<_> = errors.chain(anomalies).collect();
+        diagnostics.extend(speaker.missing_designated_router.map(|router| Diagnostic {
+            grade: PreflightGrade::Bad,
+            subject: DiagnosticSubject::Drift(RouteDrift::Missing),
+            text: format!(
+                "OSPF's designated router {router} is no full neighbour, so no router uses the \
+                 routes of this site; check the path to it"
+            ),
+        }));
         if speaker.neighbours.is_empty() && speaker.link_error.is_none() {
             diagnostics.push(Diagnostic::new(PreflightGrade::Bad, "no OSPF neighbour answers"));
         }

@@ -37,6 +37,8 @@ pub struct SpeakerStatus {
     pub link_error: Option<OspfError>,
     /// Keyed by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
+    /// See [`Speaker::missing_designated_router`].
+    pub missing_designated_router: Option<Ipv4Addr>,
     pub announcements: BTreeMap<Ipv4Net, AnnouncementStatus>,
     pub last_lost_neighbour: Option<LostNeighbour>,
     /// A mismatch is removed from this list once it is corrected.
@@ -90,6 +92,7 @@ impl Speaker {
             state_since: now,
             link_error: None,
             neighbours: BTreeMap::new(),
+            missing_designated_router: None,
             announcements: BTreeMap::new(),
             last_lost_neighbour: None,
             anomalies: Vec::new(),
@@ -324,6 +327,7 @@ impl SpeakerTask {
                 },
                 link_error: self.link_error.clone(),
                 neighbours: self.speaker.neighbours(),
+                missing_designated_router: self.speaker.missing_designated_router(),
                 announcements: self.speaker.announcements(),
                 last_lost_neighbour: last_lost.or(status.last_lost_neighbour),
                 anomalies: self.speaker.anomalies().to_vec(),

@@ -96,7 +96,7 @@ impl FrrClient {
             } else if let Some(map) = &neighbour.withholding_route_map
                 && self.route_map_permits(map, prefix, deadline).await? == Some(true)
             {
-                format!("advertise-map {map}")
+                format!("advertise-map {map}, whose condition is not met,")
             } else {
                 return Ok(None);
             };

@@ -291,6 +291,18 @@ impl Speaker {
         self.neighbours.iter().map(|(id, neighbour)| (*id, status(neighbour))).collect()
     }
 
+    /// Returns the address of the designated router that the full neighbours name, if it is none of
+    /// them. Its network-LSA then omits this host, so no router uses our routes (RFC 2328 section
+    /// 16.1).
+    pub fn missing_designated_router(&self) -> Option<Ipv4Addr> {
+        let full = || self.neighbours.values().filter(|n| n.state == NeighbourState::Full);
+        let is_full = |address: Ipv4Addr| full().any(|n| n.address == address);
+        if self.config.network_kind == NetworkKind::PointToPoint || full().any(|n| is_full(n.dr)) {
+            return None;
+        }
+        full().map(|n| n.dr).find(|dr| !dr.is_unspecified())
+    }
+
     /// Omits withdrawn prefixes.
     pub fn announcements(&self) -> BTreeMap<Ipv4Net, AnnouncementStatus> {
         let announced = |(prefix, route): (&Ipv4Net, &PrefixState)| {

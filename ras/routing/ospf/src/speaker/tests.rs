@@ -448,6 +448,18 @@ fn designated_router_stuck_in_two_way_is_reset() {
 }
 
 #[test]
+fn full_backup_does_not_hide_a_missing_designated_router() {
+    let mut fixture = Fixture::new(|config| config.network_kind = NetworkKind::Broadcast);
+    let other = Ipv4Addr::new(198, 51, 100, 3);
+    for (declared, missing) in [(other, Some(other)), (PEER_ADDRESS, None)] {
+        fixture.router.declared_dr = Some(declared);
+        fixture.advance_time(seconds(30));
+        assert_eq!(fixture.speaker.neighbours()[&PEER_ID].state, NeighbourState::Full);
+        assert_eq!(fixture.speaker.missing_designated_router(), missing);
+    }
+}
+
+#[test]
 fn prefix_replaces_one_with_another_mask() {
     // The /32 has the LSA id of the old prefix.
     for (new, conflicts) in [("192.0.2.0/23", 0), ("192.0.2.0/25", 0), ("192.0.2.127/32", 1)] {

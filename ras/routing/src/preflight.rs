@@ -78,7 +78,6 @@ async fn preflight_ospf(
     let mut updates = speaker.watch_status();
     let is_adjacent = |status: &SpeakerStatus| {
         status.neighbours.values().any(|neighbour| neighbour.state == NeighbourState::Full)
-            && status.missing_designated_router.is_none()
     };
     // A timeout is not an error here: the status read below shows how far each neighbour got.
     let _ = timeout_at(deadline, updates.wait_for(is_adjacent)).await;

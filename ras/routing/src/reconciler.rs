@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_routing_daemons::{
-    DaemonSettings, IpNet, PreflightGrade, Route, RouterError, RoutingProtocol,
+    DaemonSettings, IpNet, PreflightAssessment, PreflightCheck, PreflightGrade, Route, RouterError,
+    RoutingProtocol,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -31,6 +32,8 @@ const OSPF_SETTLE_TIME: Duration = Duration::from_secs(7);
 /// After an announcement, a cheaper query looks for the route this often, because a move waits for
 /// it. With many prefixes, the interval grows.
 const EXPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A router puts a new adjacency into its LSA within 5 s, and may have to send that twice.
+const TOPOLOGY_SETTLE_TIME: Duration = Duration::from_secs(11);
 const EXPORT_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// Between two checks of the exports, one cheap query notices a deleted route. A reload of FRR and
 /// a restart of systemd-networkd both delete it.
@@ -83,6 +86,7 @@ impl RouteReconciler {
             checks_absence: matches!(config.daemon, DaemonSettings::Frr(_))
                 && config.protocol == RoutingProtocol::Bgp,
             prefix_count: 0,
+            topology_fault_since: [None; 2],
             status_tx,
             repair_tx,
         };
@@ -195,6 +199,8 @@ struct ReconcilerTask {
     /// True for FRR's bgpd, which may load a withdrawn route from a saved configuration.
     checks_absence: bool,
     prefix_count: u32,
+    /// Since when the check of the OSPF topology has failed, for IPv4 and for IPv6.
+    topology_fault_since: [Option<Instant>; 2],
     status_tx: watch::Sender<BTreeMap<IpNet, RouteStatus>>,
     repair_tx: mpsc::Sender<(IpNet, RouteDrift)>,
 }
@@ -364,7 +370,10 @@ impl ReconcilerTask {
         let router = self.connection.get_or_connect(deadline).await?;
         let report = router.query_exports(prefix, deadline).await?;
         let is_originated = router.originates(prefix, deadline).await?;
-        let findings = router.preflight(prefix, Instant::now() + DAEMON_REQUEST_TIMEOUT).await?;
+        let mut findings =
+            router.preflight(prefix, Instant::now() + DAEMON_REQUEST_TIMEOUT).await?;
+        let since = &mut self.topology_fault_since[usize::from(prefix.addr().is_ipv6())];
+        debounce_topology_fault(&mut findings, since);
         let (now, settles_at) = (Instant::now(), state.sent_at + self.settle_time);
         state.due_at = now + EXPORT_CHECK_INTERVAL;
         if now < settles_at {
@@ -408,5 +417,14 @@ impl ReconcilerTask {
     fn publish_status(&self, prefix: IpNet, state: &mut PrefixState, status: RouteStatus) {
         self.status_tx.send_modify(|statuses| drop(statuses.insert(prefix, status)));
         state.check_waiters.clear();
+    }
+}
+
+fn debounce_topology_fault(findings: &mut Vec<PreflightAssessment>, since: &mut Option<Instant>) {
+    let is_topology = |finding: &PreflightAssessment| finding.check == PreflightCheck::Topology;
+    if !findings.iter().any(is_topology) {
+        *since = None;
+    } else if since.get_or_insert_with(Instant::now).elapsed() < TOPOLOGY_SETTLE_TIME {
+        findings.retain(|finding| !is_topology(finding));
     }
 }

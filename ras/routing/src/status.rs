@@ -66,9 +66,11 @@ pub enum DiagnosticSubject {
     Peer(String),
     /// BFD stays down although its BGP session is up.
     Bfd,
+    /// An OSPF neighbour is full, but the area's topology has no path to this site.
+    Topology,
     /// One aspect of a routing daemon.
     Daemon(PreflightCheck),
-    /// A repair of a routing daemon's route has not helped, or an OSPF route reaches no router.
+    /// A repair of a routing daemon's route has not helped, or the OSPF speaker refuses a route.
     Drift(RouteDrift),
     /// A routing daemon may run, but has not told the state of its sessions.
     Query,
@@ -208,13 +210,10 @@ impl RouteStatus {
             }
         });
         let mut diagnostics: Vec<_> = errors.chain(anomalies).collect();
-        diagnostics.extend(speaker.missing_designated_router.map(|router| Diagnostic {
+        diagnostics.extend(speaker.topology_fault.map(|fault| Diagnostic {
             grade: PreflightGrade::Bad,
-            subject: DiagnosticSubject::Drift(RouteDrift::Missing),
-            text: format!(
-                "OSPF's designated router {router} is no full neighbour, so no router uses the \
-                 routes of this site; check the path to it"
-            ),
+            subject: DiagnosticSubject::Topology,
+            text: format!("no OSPF router uses the routes of this site: {fault}"),
         }));
         if speaker.neighbours.is_empty() && speaker.link_error.is_none() {
             diagnostics.push(Diagnostic::new(PreflightGrade::Bad, "no OSPF neighbour answers"));
@@ -241,7 +240,10 @@ impl RouteStatus {
         });
         let diagnostics = findings.iter().map(|finding| Diagnostic {
             grade: finding.grade,
-            subject: DiagnosticSubject::Daemon(finding.check),
+            subject: match finding.check {
+                PreflightCheck::Topology => DiagnosticSubject::Topology,
+                check => DiagnosticSubject::Daemon(check),
+            },
             text: match finding.grade {
                 PreflightGrade::Good => finding.message.clone(),
                 PreflightGrade::Weak | PreflightGrade::Bad => {

@@ -174,7 +174,8 @@ pub(crate) fn route_failure_reason(route: &RouteView) -> Option<String> {
     let mut failures = route.checks.iter().filter_map(Check::failure);
     if route.peers.iter().any(|peer| peer.up) {
         let failure = failures.find(|f| f.cause == Cause::Unreachable)?;
-        return describe_slow_announcement(route).or_else(|| Some(failure.text.clone()));
+        let delay = describe_slow_announcement(route).map_or_default(|text| format!("{text}; "));
+        return Some(delay + &failure.text);
     }
     let failed_check = || failures.find(|f| f.cause != Cause::ProbeFailed).map(|f| f.text.clone());
     describe_unusable_routers(route).or_else(failed_check)

@@ -99,8 +99,6 @@ pub const FAULT_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(12);
 pub const MOVE_CHECK_TIMEOUT: Duration = FAULT_WITHDRAWAL_TIMEOUT;
 /// How long a move waits for the holder's objection. A move away from a hung holder must go on.
 pub const HOLDER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// The least time between two versions of an LSA (RFC 2328 appendix B).
-pub const OSPF_MIN_LS_INTERVAL: Duration = Duration::from_secs(5);
 /// Replaces [`MOVE_CHECK_TIMEOUT`] if the client's wait is even shorter than this.
 pub const MIN_MOVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MIN_HEALTH_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);

@@ -136,6 +136,9 @@ pub enum PreflightCheck {
     Configuration,
     /// The daemon has at least one neighbour, and all of its neighbours are up.
     Peers,
+    /// The LSAs of the daemon and of a full OSPF neighbour describe the same link. It also fails
+    /// for a few seconds after an adjacency has formed.
+    Topology,
     /// The daemon does not request graceful restart, which would make its neighbours keep the route
     /// of a dead site.
     GracefulRestart,
@@ -180,6 +183,14 @@ impl PreflightAssessment {
         remedy: impl Into<String>,
     ) -> Self {
         Self { check, grade: PreflightGrade::Bad, message: message.into(), remedy: remedy.into() }
+    }
+
+    pub(crate) fn one_way_ospf_links() -> Self {
+        Self::bad(
+            PreflightCheck::Topology,
+            "no OSPF router uses the routes of this site: no full neighbour's LSA has a link back",
+            "compare the network types, and check the path to the designated router",
+        )
     }
 
     /// Returns one assessment per peer that is down, or a single summary if none is.

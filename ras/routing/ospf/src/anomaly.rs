@@ -84,6 +84,16 @@ pub enum Anomaly {
     },
 }
 
+/// Why no router uses our routes although a neighbour is full. Its LSAs and ours then fail the
+/// two-way check of RFC 2328 section 16.1. `router` is an interface's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum TopologyFault {
+    #[error("the designated router {router} is not fully adjacent; check the path to it")]
+    DesignatedRouterLost { router: Ipv4Addr },
+    #[error("{router} has another network type (broadcast, point-to-point); set the same")]
+    NetworkTypeMismatch { router: Ipv4Addr },
+}
+
 impl Anomaly {
     pub fn sender(&self) -> Option<Ipv4Addr> {
         match *self {

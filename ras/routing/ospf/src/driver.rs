@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep_until;
 
 use crate::OspfAuthKey;
-use crate::anomaly::Anomaly;
+use crate::anomaly::{Anomaly, TopologyFault};
 use crate::config::OspfConfig;
 use crate::error::OspfError;
 use crate::limits::{MAX_QUEUED_COMMANDS, SOCKET_REOPEN_INTERVAL};
@@ -37,8 +37,7 @@ pub struct SpeakerStatus {
     pub link_error: Option<OspfError>,
     /// Keyed by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
-    /// See [`Speaker::missing_designated_router`].
-    pub missing_designated_router: Option<Ipv4Addr>,
+    pub topology_fault: Option<TopologyFault>,
     pub announcements: BTreeMap<Ipv4Net, AnnouncementStatus>,
     pub last_lost_neighbour: Option<LostNeighbour>,
     /// A mismatch is removed from this list once it is corrected.
@@ -92,7 +91,7 @@ impl Speaker {
             state_since: now,
             link_error: None,
             neighbours: BTreeMap::new(),
-            missing_designated_router: None,
+            topology_fault: None,
             announcements: BTreeMap::new(),
             last_lost_neighbour: None,
             anomalies: Vec::new(),
@@ -327,7 +326,7 @@ impl SpeakerTask {
                 },
                 link_error: self.link_error.clone(),
                 neighbours: self.speaker.neighbours(),
-                missing_designated_router: self.speaker.missing_designated_router(),
+                topology_fault: self.speaker.topology_fault(),
                 announcements: self.speaker.announcements(),
                 last_lost_neighbour: last_lost.or(status.last_lost_neighbour),
                 anomalies: self.speaker.anomalies().to_vec(),

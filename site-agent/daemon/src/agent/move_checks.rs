@@ -17,7 +17,7 @@ use tierce_ticket::ids::TicketName;
 use tokio::time::timeout;
 
 use crate::health::{find_endpoint_obstacle, find_missing_prerequisites};
-use crate::limits::{MOVE_CHECK_TIMEOUT, OSPF_MIN_LS_INTERVAL};
+use crate::limits::MOVE_CHECK_TIMEOUT;
 use crate::report::{cached_redactor, redact_fault};
 use crate::routes::describe_slow_announcement;
 use crate::runner::LocalTicketStatus;
@@ -41,12 +41,22 @@ async fn check_ticket(shared: &AgentContext, ticket: &TicketName) -> Option<Find
     let (site, name) = (&shared.member_name, ticket.clone());
     // The ledger decides the role, because a holder that runs nothing must not object as a standby.
     let holder = shared.member.inspect(move |member, _| {
-        Some(member.registry()?.ticket_by_name(&name)?.holder()?.site.clone())
+        let ticket = member.registry()?.ticket_by_name(&name)?;
+        let holder = ticket.holder()?.site;
+        let fault = ticket.reported_fault(holder);
+        Some((holder.clone(), fault.is_none_or(|fault| fault.cause == Cause::PathLost)))
     });
-    let (text, remedy) = if holder.await.flatten().as_ref() == Some(site) {
-        let reason = find_slow_withdrawal(&shared.runner.ticket_status(ticket.as_str()).await?)?;
+    let (holder, is_serving) = holder.await.flatten().unzip();
+    // A routing timer is no reason to prolong an outage.
+    let is_serving = is_serving == Some(true);
+    let (text, remedy) = if holder.as_ref() == Some(site) {
+        let status = shared.runner.ticket_status(ticket.as_str()).await.filter(|_| is_serving)?;
+        let reason = find_slow_withdrawal(&status)?;
         let text = format!("routers could prefer the route of {site} after its stop: {reason}");
         (text, Tierce::RouteTest.into())
+    } else if is_serving && is_ospf_route_throttled(shared, ticket) {
+        let text = format!("OSPF lets the route of {site} return only 5 s after its withdrawal");
+        (text, remedy!("wait that long"))
     } else {
         let (reason, remedy) = check_standby(shared, ticket).await?;
         (format!("{site} could not run it: {reason}"), remedy)
@@ -75,14 +85,10 @@ fn is_ospf_route_throttled(shared: &AgentContext, ticket: &TicketName) -> bool {
     let state = shared.state();
     let id = state.ticket_names.iter().find(|(_, name)| name.as_str() == ticket.as_str());
     let stopped_at = id.and_then(|(id, _)| state.start_stop_stats.get(id)?.last_stopped_at);
-    stopped_at.is_some_and(|at| at.elapsed() < OSPF_MIN_LS_INTERVAL)
+    stopped_at.is_some_and(|at| at.elapsed() < tierce_ospf::limits::MIN_LS_INTERVAL)
 }
 
 async fn check_standby(shared: &AgentContext, ticket: &TicketName) -> Option<(String, Remedy)> {
-    if is_ospf_route_throttled(shared, ticket) {
-        let reason = "OSPF lets a route return only 5 s after its withdrawal";
-        return Some((reason.to_owned(), remedy!("wait that long")));
-    }
     shared.runner.check_endpoints(ticket.as_str()).await;
     let (config, name) = (shared.config(), ticket.clone());
     let missing = run_blocking(move || {

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_api::check::Check;
 use tierce_cluster::observation::tickets::UnrecoverableReason;
 use tierce_config::Config;
 use tierce_handover::{HandoverCause, HandoverContext, OutageObservation, OutageTracker};
@@ -24,7 +23,7 @@ use crate::limits::{
     MAX_LEDGER_COMMANDS_IN_FLIGHT, MAX_TICKETS_SHOWING_ELIGIBILITY, ROUTE_REJECTION_WINDOW,
 };
 use crate::outage_timing::{handler_delay, recovery_time};
-use crate::routes::describe_slow_announcement;
+use crate::routes::{describe_slow_announcement, has_unexported_route};
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::shared::{AgentContext, PendingReachability};
 use crate::view::AgentSnapshot;
@@ -193,7 +192,8 @@ fn describe_failed_handler(status: &LocalTicketStatus) -> Option<String> {
 fn has_move_broken_route((start, status): (&PendingReachability, &LocalTicketStatus)) -> bool {
     start.moved_from.is_some()
         && has_broken_route(status)
-        && (has_unexported_route(status) || start.started_at.elapsed() < 2 * ROUTE_REJECTION_WINDOW)
+        && (has_unexported_route(&status.routes)
+            || start.started_at.elapsed() < 2 * ROUTE_REJECTION_WINDOW)
 }
 
 /// Leaves out a route that is known to be slow, because it may still arrive.
@@ -201,11 +201,6 @@ pub(super) fn has_broken_route(status: &LocalTicketStatus) -> bool {
     status.routes.iter().any(|route| {
         route_failure_reason(route).is_some() && describe_slow_announcement(route).is_none()
     })
-}
-
-fn has_unexported_route(status: &LocalTicketStatus) -> bool {
-    let mut failures = status.routes.iter().flat_map(|r| &r.checks).filter_map(Check::failure);
-    failures.any(|finding| finding.cause == Cause::Unreachable)
 }
 
 /// Returns why this site cannot serve, with the details for the operator.
@@ -218,7 +213,7 @@ fn find_outage(
     let cause = match (status.unrecoverable_reason, fault.map(|fault| fault.cause)) {
         (Some(UnrecoverableReason::NoUsableNode), _) => Some(HandoverCause::NoUsableNode),
         (Some(UnrecoverableReason::FencingFailed), _) => Some(HandoverCause::FencingFailed),
-        (_, Some(Cause::Unreachable)) if has_unexported_route(status) => {
+        (_, Some(Cause::Unreachable)) if has_unexported_route(&status.routes) => {
             Some(HandoverCause::RouteNotExported)
         }
         (_, Some(Cause::Unreachable)) => Some(HandoverCause::Unreachable),

@@ -24,6 +24,7 @@ use super::frr::grade_connected_route;
 
 const BFD_CHECK_NAME: &str = "BFD";
 const DELAY_CHECK_NAME: &str = "delay";
+const TOPOLOGY_CHECK_NAME: &str = "topology";
 const PENDING_EXPORT_CHECK_NAME: &str = "export";
 
 fn describe_speaker(route: &RouteConfig) -> String {
@@ -53,6 +54,7 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         DiagnosticSubject::Peer(peer) => peer,
         DiagnosticSubject::Bfd => BFD_CHECK_NAME,
         DiagnosticSubject::Daemon(PreflightCheck::AnnouncementDelay) => DELAY_CHECK_NAME,
+        DiagnosticSubject::Topology => TOPOLOGY_CHECK_NAME,
         DiagnosticSubject::PendingExport => PENDING_EXPORT_CHECK_NAME,
         DiagnosticSubject::Daemon(_) | DiagnosticSubject::Drift(_) | DiagnosticSubject::Query => {
             "routing daemon"
@@ -62,7 +64,11 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
         _ if super::repair::is_site_fault(diagnostic, all) => {
             Check::bad(name, text, repair_and_retest_remedy())
         }
-        _ if subject == DiagnosticSubject::Drift(RouteDrift::Missing) => {
+        _ if matches!(
+            subject,
+            DiagnosticSubject::Drift(RouteDrift::Missing) | DiagnosticSubject::Topology
+        ) =>
+        {
             let remedy = repair_and_retest_remedy();
             let finding = Finding::new(Severity::Critical, Cause::Unreachable, text, remedy);
             Check::new(name, CheckOutcome::Bad(finding))
@@ -82,6 +88,13 @@ fn diagnostic_to_check(diagnostic: &Diagnostic, all: &[Diagnostic]) -> Check {
 pub(crate) fn describe_slow_announcement(route: &RouteView) -> Option<String> {
     let mut checks = route.checks.iter().filter(|check| check.name == DELAY_CHECK_NAME);
     checks.find_map(Check::failure).map(|finding| finding.text.clone())
+}
+
+/// Returns true if a session is up, and the route is not sent. Only a holder can see that.
+pub(crate) fn has_unexported_route(routes: &[RouteView]) -> bool {
+    let checks = routes.iter().flat_map(|route| &route.checks);
+    let checks = checks.filter(|check| check.name != TOPOLOGY_CHECK_NAME);
+    checks.filter_map(Check::failure).any(|finding| finding.cause == Cause::Unreachable)
 }
 
 /// Returns true while it is unknown whether a routing daemon's filters let a new route pass.

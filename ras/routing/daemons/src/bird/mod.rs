@@ -341,7 +341,13 @@ impl BirdClient {
             vec![assess_version(&status), assess_required_protocols(&protocols, prefix)];
         assessments.extend(assess_route_leak_into_kernel(&protocols, prefix));
         assessments.extend(PreflightAssessment::from_peer_states(&report));
+        let mut reachable: Vec<_> = report.peers.iter().filter(|peer| peer.is_up).collect();
         for protocol in self.select_export_protocols(protocols, prefix) {
+            if protocol.kind == "OSPF" {
+                let command = format!("show ospf state all {}", protocol.name);
+                let state = self.query(&command, deadline).await?;
+                reachable.retain(|peer| !state.is_ospf_router_unreachable(&peer.name));
+            }
             // A BGP peer is named after its protocol. OSPF peers are named by router id, and all of
             // them count, because OSPF floods the same LSA to every neighbour.
             let belongs_to_protocol =
@@ -351,6 +357,9 @@ impl BirdClient {
                 && peers.any(|peer| peer.is_up && peer.advertised_metric.unwrap_or(0) == 0);
             assessments.push(assess_graceful_restart(&protocol));
             assessments.push(assess_export_policy(&protocol, prefix, is_withheld));
+        }
+        if reachable.is_empty() && report.count_peers_up() > 0 {
+            assessments.push(PreflightAssessment::one_way_ospf_links());
         }
         Ok(assessments)
     }

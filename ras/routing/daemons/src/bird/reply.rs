@@ -114,6 +114,15 @@ impl Reply {
         self.lines.iter().filter_map(|line| parse_line(&line.text)).collect()
     }
 
+    /// Returns true if BIRD has the LSA of `router`, but no path to it. Expects the reply to `show
+    /// ospf state all`.
+    pub fn is_ospf_router_unreachable(&self, router: &str) -> bool {
+        self.lines.array_windows().any(|[first, second]| {
+            first.text.trim().strip_prefix("router ") == Some(router)
+                && second.text.trim() == "unreachable"
+        })
+    }
+
     /// Returns the type 2 metric with which the OSPF router with id `router` announces `prefix`.
     /// Expects the reply to `show ospf state all`.
     pub fn ospf_external_metric(&self, router: &str, prefix: &str) -> Option<u32> {

@@ -58,6 +58,15 @@ pub(super) fn assess_advertisement_intervals(
     })
 }
 
+/// This counts as a delay, because the holder's loss may meet the condition at FRR's next scan.
+pub(super) fn assess_withholding_map(map: &str, prefix: IpNet) -> PreflightAssessment {
+    PreflightAssessment::bad(
+        PreflightCheck::AnnouncementDelay,
+        format!("FRR holds {prefix} back until the condition of its advertise-map {map} is met"),
+        "meet it, or take the prefix out of that map",
+    )
+}
+
 pub(super) fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
     let name = &neighbour.name;
     if neighbour.lacks_outbound_policy {

@@ -93,10 +93,6 @@ impl FrrClient {
                 && self.route_map_permits(map, prefix, deadline).await? == Some(false)
             {
                 format!("route map {map}")
-            } else if let Some(map) = &neighbour.withholding_route_map
-                && self.route_map_permits(map, prefix, deadline).await? == Some(true)
-            {
-                format!("advertise-map {map}, whose condition is not met,")
             } else {
                 return Ok(None);
             };
@@ -109,6 +105,24 @@ impl FrrClient {
             return Ok(None);
         }
         Ok(first_filter)
+    }
+
+    /// Returns the first `advertise-map` if such maps keep `prefix` from all `neighbours`.
+    pub(super) async fn find_withholding_map<'a>(
+        &mut self,
+        neighbours: &'a [Neighbour],
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<Option<&'a str>, RouterError> {
+        let mut first_map = None;
+        for neighbour in neighbours.iter().filter(|neighbour| neighbour.is_established) {
+            let Some(map) = neighbour.withholding_route_map.as_deref() else { return Ok(None) };
+            if self.route_map_permits(map, prefix, deadline).await? != Some(true) {
+                return Ok(None);
+            }
+            first_map.get_or_insert(map);
+        }
+        Ok(first_map)
     }
 
     /// Returns `None` if a clause that may decide cannot be evaluated.

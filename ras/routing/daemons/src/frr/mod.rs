@@ -36,7 +36,7 @@ use crate::settings::{FrrSettings, RoutingProtocol};
 use assessments::{
     assess_advertisement_intervals, assess_bgp_graceful_restart, assess_competing_stub_link,
     assess_export_policy, assess_only_stub_areas, assess_ospf_graceful_restart,
-    assess_redistribution, assess_router_id, assess_version,
+    assess_redistribution, assess_router_id, assess_version, assess_withholding_map,
 };
 use commands::{OspfRedistributionConfig, family_name, ospf_instance_line, vrf_argument};
 use show_json::Neighbour;
@@ -472,6 +472,22 @@ impl FrrClient {
         Ok(is_needed.then(|| PreflightAssessment::bad(check, message, "restart FRR")))
     }
 
+    /// `own_lsa` is the answer to the query for this router's router-LSA.
+    async fn assess_topology(
+        &mut self,
+        own_lsa: &str,
+        report: &ExportReport,
+        deadline: Instant,
+    ) -> Result<Option<PreflightAssessment>, RouterError> {
+        for peer in report.peers.iter().filter(|peer| peer.is_up) {
+            let lsa = self.show_json(&format!("database router {}", peer.name), deadline).await?;
+            if show_json::have_common_link(own_lsa, &lsa) != Some(false) {
+                return Ok(None);
+            }
+        }
+        Ok((report.count_peers_up() > 0).then(PreflightAssessment::one_way_ospf_links))
+    }
+
     async fn needs_zebra(&mut self, deadline: Instant) -> Result<bool, RouterError> {
         if self.settings.protocol == RoutingProtocol::Ospf {
             return Ok(true);
@@ -514,6 +530,10 @@ impl FrrClient {
                     assessments.extend(neighbours.iter().map(assess_export_policy));
                 }
                 assessments.extend(assess_advertisement_intervals(&neighbours));
+                if !is_announced {
+                    let map = self.find_withholding_map(&neighbours, prefix, deadline).await?;
+                    assessments.extend(map.map(|map| assess_withholding_map(map, prefix)));
+                }
                 let summary = self.show_bgp_instance_json("summary", deadline).await?;
                 assessments.extend(show_json::is_update_delay_in_progress(&summary).then(|| {
                     PreflightAssessment::bad(
@@ -543,6 +563,9 @@ impl FrrClient {
                 let database = self.show_json(arguments, deadline).await?;
                 assessments.push(assess_competing_stub_link(&database, prefix));
                 assessments.extend(assess_router_id(&database, prefix));
+                if prefix.addr().is_ipv4() {
+                    assessments.extend(self.assess_topology(&database, &report, deadline).await?);
+                }
                 assessments.extend(prefix.addr().is_ipv6().then(|| {
                     PreflightAssessment::weak(
                         PreflightCheck::Version,

@@ -175,6 +175,25 @@ pub fn has_stub_link(json: &str, prefix: IpNet) -> bool {
     find_object(&value, &matches_prefix).is_some()
 }
 
+/// Returns whether two router-LSAs describe a common link (RFC 2328 section 16.1), or `None` if one
+/// is unknown. Each is the output of `show ip ospf database router … json`.
+pub(super) fn have_common_link(first: &str, second: &str) -> Option<bool> {
+    let parse = |json| {
+        let value: Value = serde_json::from_str(json).ok()?;
+        let lsa = find_object(&value, &|lsa| lsa["routerLinks"].is_object())?;
+        let links: Vec<_> = lsa["routerLinks"].as_object()?.values().cloned().collect();
+        Some((lsa["advertisingRouter"].as_str()?.to_owned(), links))
+    };
+    let ((first_id, first), (second_id, second)) = (parse(first)?, parse(second)?);
+    let leads_to = |links: &[Value], id: &str| links.iter().any(|l| l["neighborRouterId"] == id);
+    let is_shared_network = |link: &Value| {
+        let router = &link["designatedRouterAddress"];
+        !router.is_null() && second.iter().any(|other| other["designatedRouterAddress"] == *router)
+    };
+    let is_point_to_point = leads_to(&first, &second_id) && leads_to(&second, &first_id);
+    Some(is_point_to_point || first.iter().any(is_shared_network))
+}
+
 /// The recursion is bounded by the nesting limit of `serde_json`.
 fn find_object<'a>(value: &'a Value, predicate: &impl Fn(&Value) -> bool) -> Option<&'a Value> {
     if value.is_object() && predicate(value) {

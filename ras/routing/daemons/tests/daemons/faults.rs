@@ -25,7 +25,8 @@ async fn failed_preflight_checks(site: &SiteDaemon<'_>) -> Vec<PreflightCheck> {
     let assessments = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
     let bad = assessments.iter().filter(|assessment| assessment.grade == PreflightGrade::Bad);
     assert!(bad.clone().all(|assessment| !assessment.remedy.is_empty()), "{assessments:#?}");
-    bad.map(|assessment| assessment.check).collect()
+    // A new adjacency is not in the LSAs yet.
+    bad.map(|assessment| assessment.check).filter(|c| *c != PreflightCheck::Topology).collect()
 }
 
 #[test]
@@ -119,6 +120,40 @@ fn preflight_finds_a_stub_area_in_frr() {
         })
         .await;
     });
+}
+
+/// Replaces `point_to_point` in the site's file `config_name` with the other network type.
+fn assert_network_type_mismatch_is_found(
+    lab: &Lab,
+    site: &SiteDaemon<'_>,
+    (config_name, point_to_point): (&str, &str),
+) {
+    let config = std::fs::read_to_string(lab.file_path(config_name)).unwrap();
+    assert!(config.contains(point_to_point));
+    lab.write_file(config_name, &config.replace(point_to_point, "broadcast"));
+    lab.run_at_site(async || {
+        site.start();
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
+        wait_for_peer_up(&mut router, parse_prefix(SERVICE_V4)).await;
+        // Matching routers fail the check too until they have renewed their LSAs.
+        tokio::time::sleep(Duration::from_secs(11)).await;
+        let checks = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
+        assert!(checks.iter().any(|c| c.check == PreflightCheck::Topology), "{checks:#?}");
+    });
+}
+
+#[test]
+fn preflight_finds_another_ospf_network_type_in_frr() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
+    let site = SiteDaemon::frr_ospf(&lab, "");
+    assert_network_type_mismatch_is_found(&lab, &site, ("ospfd.conf", "point-to-point"));
+}
+
+#[test]
+fn preflight_finds_another_ospf_network_type_in_bird() {
+    let Some(lab) = Lab::new(&[]) else { return };
+    let site = SiteDaemon::bird(&lab, RoutingProtocol::Ospf, "");
+    assert_network_type_mismatch_is_found(&lab, &site, ("site.conf", "ptp"));
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tierce_routing_daemons::{DaemonSettings, PreflightGrade, Route, RoutingProtocol};
-use tierce_tests::wait::{Wait, wait_for};
+use tierce_routing_daemons::{
+    DaemonSettings, PreflightCheck, PreflightGrade, Route, RoutingProtocol,
+};
+use tierce_tests::wait::{Wait, wait_for, wait_for_async};
 
 use super::lab::{
     Lab, WAIT_TIMEOUT, connect_once_daemon_listens, default_deadline, wait_for_peer_up,
@@ -151,7 +153,11 @@ async fn assert_route_lifecycle(
     wait_for_peer_up(&mut router, prefix).await;
     let unannounced = if prefix.addr().is_ipv4() { "192.0.2.99/32" } else { "2001:db8::99/128" };
     assert!(!router.originates(unannounced.parse().unwrap(), default_deadline()).await.unwrap());
-    let assessments = router.preflight(prefix, default_deadline()).await.unwrap();
+    let assessments = wait_for_async("the adjacency is in the LSAs", WAIT_TIMEOUT, async || {
+        let all = router.preflight(prefix, default_deadline()).await.unwrap();
+        all.iter().all(|assessment| assessment.check != PreflightCheck::Topology).then_some(all)
+    })
+    .await;
     println!("{name}: {assessments:#?}");
     assert!(
         assessments.iter().all(|assessment| assessment.grade != PreflightGrade::Bad),

@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use ipnet::Ipv4Net;
 
-use crate::anomaly::Anomaly;
+use crate::anomaly::{Anomaly, TopologyFault};
 use crate::config::{AnnounceMethod, NetworkKind, OspfConfig};
 use crate::database::{FloodState, LsaDatabase};
 use crate::error::OspfError;
@@ -170,6 +170,8 @@ pub struct Speaker {
     link: Option<LinkInfo>,
     neighbours: BTreeMap<Ipv4Addr, Neighbour>,
     designated_routers: DesignatedRouters,
+    /// The result of `find_topology_fault`, and since when there is one.
+    topology_fault: Option<(TopologyFault, Instant)>,
     database: LsaDatabase,
     prefix_states: BTreeMap<Ipv4Net, PrefixState>,
     /// Announcements that wait until another prefix gives up their LSA id.
@@ -202,6 +204,7 @@ impl Speaker {
             link: None,
             neighbours: BTreeMap::new(),
             designated_routers: DesignatedRouters::default(),
+            topology_fault: None,
             prefix_states: BTreeMap::new(),
             blocked_prefixes: BTreeMap::new(),
             anomalies: Vec::new(),
@@ -246,6 +249,8 @@ impl Speaker {
         self.handle_timers(now);
         self.expire_anomalies(now);
         self.reconcile_adjacencies_and_lsas(now);
+        let since = self.topology_fault.map_or(now, |(_, since)| since);
+        self.topology_fault = self.find_topology_fault().map(|fault| (fault, since));
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
@@ -291,16 +296,26 @@ impl Speaker {
         self.neighbours.iter().map(|(id, neighbour)| (*id, status(neighbour))).collect()
     }
 
-    /// Returns the address of the designated router that the full neighbours name, if it is none of
-    /// them. Its network-LSA then omits this host, so no router uses our routes (RFC 2328 section
-    /// 16.1).
-    pub fn missing_designated_router(&self) -> Option<Ipv4Addr> {
+    /// The result lags by two hello intervals, because a router's hellos lag behind its election.
+    pub fn topology_fault(&self) -> Option<TopologyFault> {
+        let (fault, since) = self.topology_fault?;
+        (self.last_hello_at? >= since + 2 * self.config.hello_interval).then_some(fault)
+    }
+
+    fn find_topology_fault(&self) -> Option<TopologyFault> {
         let full = || self.neighbours.values().filter(|n| n.state == NeighbourState::Full);
-        let is_full = |address: Ipv4Addr| full().any(|n| n.address == address);
-        if self.config.network_kind == NetworkKind::PointToPoint || full().any(|n| is_full(n.dr)) {
-            return None;
+        let mismatch = TopologyFault::NetworkTypeMismatch { router: full().next()?.address };
+        // Only the hellos of a broadcast link name a designated router.
+        let mut named = full().map(|n| n.dr).filter(|dr| !dr.is_unspecified());
+        match self.config.network_kind {
+            NetworkKind::PointToPoint => (named.count() == full().count()).then_some(mismatch),
+            NetworkKind::Broadcast if full().any(|n| full().any(|dr| dr.address == n.dr)) => None,
+            NetworkKind::Broadcast => Some(
+                named
+                    .next()
+                    .map_or(mismatch, |router| TopologyFault::DesignatedRouterLost { router }),
+            ),
         }
-        full().map(|n| n.dr).find(|dr| !dr.is_unspecified())
     }
 
     /// Omits withdrawn prefixes.

@@ -448,14 +448,24 @@ fn designated_router_stuck_in_two_way_is_reset() {
 }
 
 #[test]
-fn full_backup_does_not_hide_a_missing_designated_router() {
-    let mut fixture = Fixture::new(|config| config.network_kind = NetworkKind::Broadcast);
+fn full_neighbour_does_not_hide_a_topology_fault() {
+    use NetworkKind::{Broadcast, PointToPoint};
     let other = Ipv4Addr::new(198, 51, 100, 3);
-    for (declared, missing) in [(other, Some(other)), (PEER_ADDRESS, None)] {
-        fixture.router.declared_dr = Some(declared);
+    let mismatch = Some(TopologyFault::NetworkTypeMismatch { router: PEER_ADDRESS });
+    for (kind, declared_dr, fault) in [
+        (Broadcast, PEER_ADDRESS, None),
+        (Broadcast, other, Some(TopologyFault::DesignatedRouterLost { router: other })),
+        (Broadcast, Ipv4Addr::UNSPECIFIED, mismatch),
+        (PointToPoint, Ipv4Addr::UNSPECIFIED, None),
+        (PointToPoint, PEER_ADDRESS, mismatch),
+    ] {
+        let mut fixture = Fixture::new(|config| config.network_kind = kind);
+        fixture.router.declared_dr = Some(declared_dr);
+        fixture.advance_time(seconds(15));
+        assert_eq!(fixture.speaker.topology_fault(), None);
         fixture.advance_time(seconds(30));
         assert_eq!(fixture.speaker.neighbours()[&PEER_ID].state, NeighbourState::Full);
-        assert_eq!(fixture.speaker.missing_designated_router(), missing);
+        assert_eq!(fixture.speaker.topology_fault(), fault, "{kind:?}, {declared_dr}");
     }
 }
 

@@ -408,8 +408,14 @@ impl ReconcilerTask {
                 (state.is_sent, state.due_at) = (false, Instant::now());
             }
         }
-        if is_originated && matches!(state.target, DesiredRoute::Route(Some(_))) {
-            state.presence_check_at = self.next_presence_check();
+        if matches!(state.target, DesiredRoute::Route(Some(_))) {
+            if is_originated {
+                state.presence_check_at = self.next_presence_check();
+            } else if self.checks_absence && was_originated && state.is_sent {
+                // A restarted bgpd has no session yet, and the tracker would wait for one.
+                (state.is_sent, state.due_at) = (false, Instant::now());
+                let _ = self.repair_tx.try_send((prefix, RouteDrift::Missing));
+            }
         }
         Ok(())
     }
@@ -420,11 +426,13 @@ impl ReconcilerTask {
     }
 }
 
-fn debounce_topology_fault(findings: &mut Vec<PreflightAssessment>, since: &mut Option<Instant>) {
-    let is_topology = |finding: &PreflightAssessment| finding.check == PreflightCheck::Topology;
-    if !findings.iter().any(is_topology) {
+/// A new fault counts only as a delay, which holds up a planned move but causes no handover.
+fn debounce_topology_fault(findings: &mut [PreflightAssessment], since: &mut Option<Instant>) {
+    let Some(fault) = findings.iter_mut().find(|f| f.check == PreflightCheck::Topology) else {
         *since = None;
-    } else if since.get_or_insert_with(Instant::now).elapsed() < TOPOLOGY_SETTLE_TIME {
-        findings.retain(|finding| !is_topology(finding));
+        return;
+    };
+    if since.get_or_insert_with(Instant::now).elapsed() < TOPOLOGY_SETTLE_TIME {
+        fault.check = PreflightCheck::AnnouncementDelay;
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tierce_bgp::anomaly::suggest_remedy;
 use tierce_bgp::{DownReason, IpNet, PeerAddress, RouteRole, SpeakerState};
-use tierce_ospf::{FloodState, NeighbourState};
+use tierce_ospf::{FloodState, NeighbourState, TopologyState};
 use tierce_routing_daemons::{ExportReport, PreflightAssessment, PreflightCheck, PreflightGrade};
 
 use crate::backend::{Advertisement, Backend, require_ipv4};
@@ -74,7 +74,7 @@ pub enum DiagnosticSubject {
     Drift(RouteDrift),
     /// A routing daemon may run, but has not told the state of its sessions.
     Query,
-    /// A routing daemon has a new route, and it is too early to tell whether a router gets it.
+    /// The route or an OSPF adjacency is new, and it is too early to tell whether routers use it.
     PendingExport,
 }
 
@@ -210,11 +210,19 @@ impl RouteStatus {
             }
         });
         let mut diagnostics: Vec<_> = errors.chain(anomalies).collect();
-        diagnostics.extend(speaker.topology_fault.map(|fault| Diagnostic {
-            grade: PreflightGrade::Bad,
-            subject: DiagnosticSubject::Topology,
-            text: format!("no OSPF router uses the routes of this site: {fault}"),
-        }));
+        match speaker.topology {
+            TopologyState::Consistent => {}
+            TopologyState::Converging => diagnostics.push(Diagnostic {
+                grade: PreflightGrade::Good,
+                subject: DiagnosticSubject::PendingExport,
+                text: "the OSPF neighbours do not agree on the designated router yet".to_owned(),
+            }),
+            TopologyState::Faulty(fault) => diagnostics.push(Diagnostic {
+                grade: PreflightGrade::Bad,
+                subject: DiagnosticSubject::Topology,
+                text: format!("no OSPF router uses the routes of this site: {fault}"),
+            }),
+        }
         if speaker.neighbours.is_empty() && speaker.link_error.is_none() {
             diagnostics.push(Diagnostic::new(PreflightGrade::Bad, "no OSPF neighbour answers"));
         }

@@ -115,7 +115,7 @@ fn daemon_route_is_built_only_if_protocol_can_express_it() {
 fn prefix_that_the_ospf_speaker_refuses_is_missing() {
     let prefix: tierce_ospf::Ipv4Net = "192.0.2.0/24".parse().unwrap();
     let speaker = tierce_ospf::SpeakerStatus {
-        topology_fault: None,
+        topology: tierce_ospf::TopologyState::Consistent,
         interface_state: tierce_ospf::InterfaceState::Attached,
         state_since: Instant::now().into_std(),
         link_error: None,

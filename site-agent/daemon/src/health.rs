@@ -24,7 +24,7 @@ use tierce_ticket::report::Fault;
 use crate::capabilities::missing_resource_reason;
 use crate::duplicates::describe_duplicated_units;
 use crate::format::format_duration;
-use crate::routes::describe_slow_announcement;
+use crate::routes::{describe_pending_export, describe_slow_announcement};
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 
 pub(crate) fn local_ticket_fault(
@@ -119,8 +119,11 @@ pub(crate) fn find_endpoint_obstacle(
     if let Some(reason) = missing.address_interface_problem.or(missing.resource_problem) {
         return Some((reason, Tierce::ConfigCheck.into()));
     }
-    let describe =
-        |route| route_failure_reason(route).or_else(|| describe_slow_announcement(route));
+    let describe = |route| {
+        route_failure_reason(route)
+            .or_else(|| describe_slow_announcement(route))
+            .or_else(|| describe_pending_export(route).map(str::to_owned))
+    };
     let route = status.routes.iter().find_map(describe);
     if let Some(reason) = route.or_else(|| describe_failed_route_check(status)) {
         return Some((reason, Tierce::RouteTest.into()));

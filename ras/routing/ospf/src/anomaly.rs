@@ -94,6 +94,16 @@ pub enum TopologyFault {
     NetworkTypeMismatch { router: Ipv4Addr },
 }
 
+/// What the hellos of the full neighbours say about the link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TopologyState {
+    /// They agree with this host, or no neighbour is full.
+    Consistent,
+    /// They have disagreed for less than two hello intervals, as they do after each election.
+    Converging,
+    Faulty(TopologyFault),
+}
+
 impl Anomaly {
     pub fn sender(&self) -> Option<Ipv4Addr> {
         match *self {

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep_until;
 
 use crate::OspfAuthKey;
-use crate::anomaly::{Anomaly, TopologyFault};
+use crate::anomaly::{Anomaly, TopologyState};
 use crate::config::OspfConfig;
 use crate::error::OspfError;
 use crate::limits::{MAX_QUEUED_COMMANDS, SOCKET_REOPEN_INTERVAL};
@@ -37,7 +37,7 @@ pub struct SpeakerStatus {
     pub link_error: Option<OspfError>,
     /// Keyed by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
-    pub topology_fault: Option<TopologyFault>,
+    pub topology: TopologyState,
     pub announcements: BTreeMap<Ipv4Net, AnnouncementStatus>,
     pub last_lost_neighbour: Option<LostNeighbour>,
     /// A mismatch is removed from this list once it is corrected.
@@ -91,7 +91,7 @@ impl Speaker {
             state_since: now,
             link_error: None,
             neighbours: BTreeMap::new(),
-            topology_fault: None,
+            topology: TopologyState::Consistent,
             announcements: BTreeMap::new(),
             last_lost_neighbour: None,
             anomalies: Vec::new(),
@@ -326,7 +326,7 @@ impl SpeakerTask {
                 },
                 link_error: self.link_error.clone(),
                 neighbours: self.speaker.neighbours(),
-                topology_fault: self.speaker.topology_fault(),
+                topology: self.speaker.topology(),
                 announcements: self.speaker.announcements(),
                 last_lost_neighbour: last_lost.or(status.last_lost_neighbour),
                 anomalies: self.speaker.anomalies().to_vec(),

@@ -51,7 +51,7 @@ mod neighbour;
 pub mod speaker;
 pub mod wire;
 
-pub use anomaly::{Anomaly, TopologyFault};
+pub use anomaly::{Anomaly, TopologyFault, TopologyState};
 pub use config::{AnnounceMethod, AreaKind, NetworkKind, OspfConfig};
 pub use database::FloodState;
 pub use driver::{SpeakerHandle, SpeakerStatus};

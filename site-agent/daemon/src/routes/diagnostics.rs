@@ -97,10 +97,13 @@ pub(crate) fn has_unexported_route(routes: &[RouteView]) -> bool {
     checks.filter_map(Check::failure).any(|finding| finding.cause == Cause::Unreachable)
 }
 
-/// Returns true while it is unknown whether a routing daemon's filters let a new route pass.
+/// Describes why it is not known yet whether routers use the route.
+pub(crate) fn describe_pending_export(route: &RouteView) -> Option<&str> {
+    route.checks.iter().find(|check| check.name == PENDING_EXPORT_CHECK_NAME).map(Check::text)
+}
+
 pub(crate) fn has_pending_export(routes: &[RouteView]) -> bool {
-    let mut checks = routes.iter().flat_map(|route| &route.checks);
-    checks.any(|check| check.name == PENDING_EXPORT_CHECK_NAME)
+    routes.iter().any(|route| describe_pending_export(route).is_some())
 }
 
 /// Explains why a reload must refuse its new routes: FRR would not send one, or a daemon asks for

@@ -27,8 +27,8 @@ use self::repair::RouteRepairState;
 use self::speaker_thread::SpeakerThread;
 use crate::endpoint_report::RemotePrefixes;
 pub(crate) use diagnostics::{
-    bfd_warnings, describe_slow_announcement, find_unusable_new_routes, has_pending_export,
-    has_unexported_route,
+    bfd_warnings, describe_pending_export, describe_slow_announcement, find_unusable_new_routes,
+    has_pending_export, has_unexported_route,
 };
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 

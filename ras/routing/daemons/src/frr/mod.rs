@@ -480,8 +480,15 @@ impl FrrClient {
         deadline: Instant,
     ) -> Result<Option<PreflightAssessment>, RouterError> {
         for peer in report.peers.iter().filter(|peer| peer.is_up) {
-            let lsa = self.show_json(&format!("database router {}", peer.name), deadline).await?;
-            if show_json::have_common_link(own_lsa, &lsa) != Some(false) {
+            let is_linked = if self.daemon_name == "ospf6d" {
+                // ospfd does not show its tree. An ospf6d that does not either passes.
+                let tree = self.show_json("spf tree", deadline).await;
+                tree.ok().and_then(|tree| show_json::is_in_spf_tree(&tree, &peer.name))
+            } else {
+                let arguments = format!("database router {}", peer.name);
+                show_json::have_common_link(own_lsa, &self.show_json(&arguments, deadline).await?)
+            };
+            if is_linked != Some(false) {
                 return Ok(None);
             }
         }
@@ -563,9 +570,7 @@ impl FrrClient {
                 let database = self.show_json(arguments, deadline).await?;
                 assessments.push(assess_competing_stub_link(&database, prefix));
                 assessments.extend(assess_router_id(&database, prefix));
-                if prefix.addr().is_ipv4() {
-                    assessments.extend(self.assess_topology(&database, &report, deadline).await?);
-                }
+                assessments.extend(self.assess_topology(&database, &report, deadline).await?);
                 assessments.extend(prefix.addr().is_ipv6().then(|| {
                     PreflightAssessment::weak(
                         PreflightCheck::Version,

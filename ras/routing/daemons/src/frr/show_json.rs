@@ -175,6 +175,13 @@ pub fn has_stub_link(json: &str, prefix: IpNet) -> bool {
     find_object(&value, &matches_prefix).is_some()
 }
 
+/// Expects the output of `show ipv6 ospf6 spf tree json`. Returns `None` if that has no tree.
+pub(super) fn is_in_spf_tree(json: &str, router_id: &str) -> Option<bool> {
+    let value: Value = serde_json::from_str(json).ok()?;
+    find_object(&value, &|vertex| vertex["cost"].is_u64())?;
+    Some(find_object(&value, &|children| children.get(router_id).is_some()).is_some())
+}
+
 /// Returns whether two router-LSAs describe a common link (RFC 2328 section 16.1), or `None` if one
 /// is unknown. Each is the output of `show ip ospf database router … json`.
 pub(super) fn have_common_link(first: &str, second: &str) -> Option<bool> {

@@ -127,6 +127,7 @@ fn assert_network_type_mismatch_is_found(
     lab: &Lab,
     site: &SiteDaemon<'_>,
     (config_name, point_to_point): (&str, &str),
+    prefix: &str,
 ) {
     let config = std::fs::read_to_string(lab.file_path(config_name)).unwrap();
     assert!(config.contains(point_to_point));
@@ -134,10 +135,10 @@ fn assert_network_type_mismatch_is_found(
     lab.run_at_site(async || {
         site.start();
         let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
-        wait_for_peer_up(&mut router, parse_prefix(SERVICE_V4)).await;
+        wait_for_peer_up(&mut router, parse_prefix(prefix)).await;
         // Matching routers fail the check too until they have renewed their LSAs.
         tokio::time::sleep(Duration::from_secs(11)).await;
-        let checks = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
+        let checks = router.preflight(parse_prefix(prefix), default_deadline()).await.unwrap();
         assert!(checks.iter().any(|c| c.check == PreflightCheck::Topology), "{checks:#?}");
     });
 }
@@ -146,14 +147,31 @@ fn assert_network_type_mismatch_is_found(
 fn preflight_finds_another_ospf_network_type_in_frr() {
     let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
     let site = SiteDaemon::frr_ospf(&lab, "");
-    assert_network_type_mismatch_is_found(&lab, &site, ("ospfd.conf", "point-to-point"));
+    assert_network_type_mismatch_is_found(
+        &lab,
+        &site,
+        ("ospfd.conf", "point-to-point"),
+        SERVICE_V4,
+    );
 }
 
 #[test]
 fn preflight_finds_another_ospf_network_type_in_bird() {
     let Some(lab) = Lab::new(&[]) else { return };
     let site = SiteDaemon::bird(&lab, RoutingProtocol::Ospf, "");
-    assert_network_type_mismatch_is_found(&lab, &site, ("site.conf", "ptp"));
+    assert_network_type_mismatch_is_found(&lab, &site, ("site.conf", "ptp"), SERVICE_V4);
+}
+
+#[test]
+fn preflight_finds_another_ospf_v3_network_type_in_frr() {
+    let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospf6d"]) else { return };
+    let site = SiteDaemon::frr_ospf_v3(&lab);
+    assert_network_type_mismatch_is_found(
+        &lab,
+        &site,
+        ("ospf6d.conf", "point-to-point"),
+        SERVICE_V6,
+    );
 }
 
 #[test]

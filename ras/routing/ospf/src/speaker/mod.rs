@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use ipnet::Ipv4Net;
 
-use crate::anomaly::{Anomaly, TopologyFault};
+use crate::anomaly::{Anomaly, TopologyFault, TopologyState};
 use crate::config::{AnnounceMethod, NetworkKind, OspfConfig};
 use crate::database::{FloodState, LsaDatabase};
 use crate::error::OspfError;
@@ -296,10 +296,13 @@ impl Speaker {
         self.neighbours.iter().map(|(id, neighbour)| (*id, status(neighbour))).collect()
     }
 
-    /// The result lags by two hello intervals, because a router's hellos lag behind its election.
-    pub fn topology_fault(&self) -> Option<TopologyFault> {
-        let (fault, since) = self.topology_fault?;
-        (self.last_hello_at? >= since + 2 * self.config.hello_interval).then_some(fault)
+    pub fn topology(&self) -> TopologyState {
+        let Some((fault, since)) = self.topology_fault else { return TopologyState::Consistent };
+        if self.last_hello_at.is_some_and(|at| at >= since + 2 * self.config.hello_interval) {
+            TopologyState::Faulty(fault)
+        } else {
+            TopologyState::Converging
+        }
     }
 
     fn find_topology_fault(&self) -> Option<TopologyFault> {

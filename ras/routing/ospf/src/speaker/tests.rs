@@ -462,10 +462,12 @@ fn full_neighbour_does_not_hide_a_topology_fault() {
         let mut fixture = Fixture::new(|config| config.network_kind = kind);
         fixture.router.declared_dr = Some(declared_dr);
         fixture.advance_time(seconds(15));
-        assert_eq!(fixture.speaker.topology_fault(), None);
+        let early = fault.map_or(TopologyState::Consistent, |_| TopologyState::Converging);
+        assert_eq!(fixture.speaker.topology(), early, "{kind:?}, {declared_dr}");
         fixture.advance_time(seconds(30));
         assert_eq!(fixture.speaker.neighbours()[&PEER_ID].state, NeighbourState::Full);
-        assert_eq!(fixture.speaker.topology_fault(), fault, "{kind:?}, {declared_dr}");
+        let late = fault.map_or(TopologyState::Consistent, TopologyState::Faulty);
+        assert_eq!(fixture.speaker.topology(), late, "{kind:?}, {declared_dr}");
     }
 }
 

@@ -153,10 +153,14 @@ impl fmt::Display for SessionState {
 impl RouteStatus {
     /// Returns true if a session is up, no peer has `metric`, and no check has judged that yet.
     pub(crate) fn awaits_export(&self, metric: u32) -> bool {
-        let is_drift = |d: &Diagnostic| matches!(d.subject, DiagnosticSubject::Drift(_));
+        let is_verdict = |d: &Diagnostic| match d.subject {
+            DiagnosticSubject::Drift(_) => true,
+            DiagnosticSubject::Daemon(PreflightCheck::Metric) => d.grade == PreflightGrade::Bad,
+            _ => false,
+        };
         self.peers.iter().any(Peer::is_up)
             && !self.peers.iter().any(|p| p.is_up() && p.advertised_metric == Some(metric))
-            && !self.diagnostics.iter().any(is_drift)
+            && !self.diagnostics.iter().any(is_verdict)
     }
 
     pub(crate) fn from_bgp(

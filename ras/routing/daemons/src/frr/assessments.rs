@@ -104,6 +104,22 @@ pub(super) fn assess_redistribution(
     }
 }
 
+/// The longest summary around `prefix` replaces its route.
+pub(super) fn assess_summaries(
+    redistribution: &OspfRedistributionConfig,
+    prefix: IpNet,
+) -> Option<PreflightAssessment> {
+    let covering = redistribution.summaries.iter().filter(|(summary, _)| summary.contains(&prefix));
+    let (summary, is_advertised) = covering.max_by_key(|(summary, _)| summary.prefix_len())?;
+    let (check, effect) = if *is_advertised {
+        (PreflightCheck::Metric, "so a lost holder's route would win until its dead interval ends")
+    } else {
+        (PreflightCheck::Configuration, "and sends nothing in its place")
+    };
+    let message = format!("ospfd hides {prefix} in the summary-address {summary}, {effect}");
+    Some(PreflightAssessment::bad(check, message, "keep the prefix out of that summary"))
+}
+
 pub(super) fn assess_ospf_graceful_restart(
     redistribution: &OspfRedistributionConfig,
 ) -> PreflightAssessment {

@@ -140,6 +140,8 @@ pub struct OspfRedistributionConfig {
     /// ospfd asks its neighbours to keep its routes after it fails (RFC 3623).
     pub requests_graceful_restart: bool,
     pub stub_areas: Vec<Ipv4Addr>,
+    /// Each `summary-address`, and whether ospfd advertises it in place of the routes inside.
+    pub summaries: Vec<(IpNet, bool)>,
 }
 
 impl OspfRedistributionConfig {
@@ -164,6 +166,11 @@ impl OspfRedistributionConfig {
                 }
                 ["area", id, "stub", ..] if is_in_instance => {
                     redistribution.stub_areas.extend(parse_area_id(id));
+                }
+                ["summary-address", network, options @ ..] if is_in_instance => {
+                    let is_advertised = !options.contains(&"no-advertise");
+                    let summary = network.parse().ok().map(|network| (network, is_advertised));
+                    redistribution.summaries.extend(summary);
                 }
                 ["route-map", name, _, sequence] if *name == map => {
                     entry = sequence.parse().ok();

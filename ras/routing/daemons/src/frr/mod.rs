@@ -36,7 +36,8 @@ use crate::settings::{FrrSettings, RoutingProtocol};
 use assessments::{
     assess_advertisement_intervals, assess_bgp_graceful_restart, assess_competing_stub_link,
     assess_export_policy, assess_only_stub_areas, assess_ospf_graceful_restart,
-    assess_redistribution, assess_router_id, assess_version, assess_withholding_map,
+    assess_redistribution, assess_router_id, assess_summaries, assess_version,
+    assess_withholding_map,
 };
 use commands::{OspfRedistributionConfig, family_name, ospf_instance_line, vrf_argument};
 use show_json::Neighbour;
@@ -554,6 +555,7 @@ impl FrrClient {
                 let redistribution = self.query_redistribution(prefix, deadline).await?;
                 assessments.push(assess_redistribution(&redistribution, &self.settings.route_map));
                 assessments.push(assess_ospf_graceful_restart(&redistribution));
+                assessments.extend(assess_summaries(&redistribution, prefix));
                 if !redistribution.stub_areas.is_empty() {
                     let areas =
                         show_json::parse_attached_areas(&self.show_json("", deadline).await?);

@@ -122,6 +122,23 @@ fn preflight_finds_a_stub_area_in_frr() {
     });
 }
 
+#[test]
+fn preflight_finds_a_summary_around_the_prefix_in_frr() {
+    for (summary, expected) in [
+        ("192.0.2.0/24", Some(PreflightCheck::Metric)),
+        ("192.0.2.0/24 no-advertise", Some(PreflightCheck::Configuration)),
+        ("192.0.3.0/24 no-advertise", None),
+    ] {
+        let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
+        let options = format!("router ospf\n summary-address {summary}\nexit\n");
+        let site = SiteDaemon::frr_ospf(&lab, &options);
+        lab.run_at_site(async || {
+            site.start();
+            assert_eq!(failed_preflight_checks(&site).await, expected.as_slice(), "{summary}");
+        });
+    }
+}
+
 /// Replaces `point_to_point` in the site's file `config_name` with the other network type.
 fn assert_network_type_mismatch_is_found(
     lab: &Lab,

@@ -14,6 +14,8 @@ mod frames;
 #[forbid(unsafe_code)]
 mod neighbours;
 #[forbid(unsafe_code)]
+mod placeholder;
+#[forbid(unsafe_code)]
 pub mod port;
 #[forbid(unsafe_code)]
 mod route_store;
@@ -355,7 +357,7 @@ impl VipManager {
             NLM_F_CREATE | NLM_F_REPLACE,
             link,
             address,
-            prefix_len,
+            (prefix_len, libc::RT_SCOPE_UNIVERSE),
             Some(lifetime_secs),
         )
         .map_err(|errno| match errno {
@@ -404,7 +406,8 @@ impl VipManager {
             IpAddr::V4(_) => self.predict_route_loss(link, address, prefix_len),
             IpAddr::V6(_) => None,
         };
-        let result = self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None);
+        let result =
+            self.send_address_request(RTM_DELADDR, 0, link, address, (prefix_len, 0), None);
         if let Some(loss) = loss {
             self.repair_route_loss(link, loss);
         }
@@ -440,7 +443,7 @@ impl VipManager {
         flags: u16,
         link: Link,
         address: IpAddr,
-        prefix_len: u8,
+        (prefix_len, scope): (u8, u8),
         lifetime_secs: Option<u32>,
     ) -> Result<(), Errno> {
         let v4;
@@ -457,7 +460,7 @@ impl VipManager {
         };
         let seq = self.route_socket.next_seq();
         let out = &mut self.route_socket.request_buffer;
-        let mut header = [family, prefix_len, 0, 0, 0, 0, 0, 0];
+        let mut header = [family, prefix_len, 0, scope, 0, 0, 0, 0];
         header[4..].copy_from_slice(&link.index.to_ne_bytes());
         out.clear();
         out.start_message(kind, NLM_F_REQUEST | NLM_F_ACK | flags, seq, &header);

@@ -37,6 +37,7 @@ impl RunnerTask {
             while let Some(effect) = self.tickets[index].state_machine.poll_effect() {
                 self.execute_effect(now, index, effect);
             }
+            self.remove_unneeded_placeholders(index);
             self.reschedule_timer(index);
         }
     }
@@ -143,6 +144,9 @@ impl RunnerTask {
         }
         let timeout =
             self.assign_action_timeout(index, resource_index, operation_id, action, timeout);
+        if action == Action::Start {
+            self.add_placeholders(index, timeout);
+        }
         let managed = &mut self.tickets[index];
         let Some(component) = managed.settings.components.get(resource_index).cloned() else {
             return;

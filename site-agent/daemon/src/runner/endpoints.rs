@@ -146,6 +146,14 @@ impl Endpoints {
         Ok(open()?)
     }
 
+    pub(super) fn has_working_gate(
+        &self,
+        settings: &TicketSettings,
+        address: &AddressConfig,
+    ) -> bool {
+        is_gated(settings, address) && matches!(self.gate, LazyHandle::Ready(_))
+    }
+
     fn add_to_gate(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
         if matches!(self.gate, LazyHandle::Unopened) {
             self.gate = match Gate::install_with_intents(self.gate_intents.clone()) {

@@ -63,6 +63,8 @@ pub(super) struct ManagedTicket {
     /// running action.
     pub(super) action_cancel_senders: Vec<Option<oneshot::Sender<()>>>,
     pub(super) address_reannounce_times: Vec<HolderTime>,
+    /// The addresses that are on `lo` for the current start.
+    pub(super) placeholders: Vec<tierce_config::AddressConfig>,
     pub(super) dns_update: DnsUpdateState,
     /// The key of this ticket's entry in `RunnerTask::timers`.
     pub(super) next_timer_at: Option<HolderTime>,

@@ -49,6 +49,7 @@ mod kernel_lease;
 mod last_lease;
 pub mod limits;
 mod periodic;
+mod placeholders;
 mod promotion_timer;
 mod protection;
 mod readiness;

@@ -102,6 +102,7 @@ impl RunnerTask {
             pinned_deadline: None,
             is_adopting: false,
             address_reannounce_times: Vec::new(),
+            placeholders: Vec::new(),
             dns_update: DnsUpdateState::default(),
             next_timer_at: None,
             last_action_at: now,

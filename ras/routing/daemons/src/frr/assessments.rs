@@ -67,6 +67,11 @@ pub(super) fn assess_withholding_map(map: &str, prefix: IpNet) -> PreflightAsses
     )
 }
 
+pub(super) fn assess_denying_filter(filter: &str, prefix: IpNet) -> PreflightAssessment {
+    let message = format!("FRR would send {prefix} to no router: its {filter} denies it");
+    PreflightAssessment::bad(PreflightCheck::ExportPolicy, message, "permit the prefix there")
+}
+
 pub(super) fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
     let name = &neighbour.name;
     if neighbour.lacks_outbound_policy {

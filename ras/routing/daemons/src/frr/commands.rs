@@ -140,6 +140,8 @@ pub struct OspfRedistributionConfig {
     /// ospfd asks its neighbours to keep its routes after it fails (RFC 3623).
     pub requests_graceful_restart: bool,
     pub stub_areas: Vec<Ipv4Addr>,
+    /// The access list that filters the redistribution of connected routes.
+    pub distribute_list: Option<String>,
     /// Each `summary-address`, and whether ospfd advertises it in place of the routes inside.
     pub summaries: Vec<(IpNet, bool)>,
 }
@@ -166,6 +168,9 @@ impl OspfRedistributionConfig {
                 }
                 ["area", id, "stub", ..] if is_in_instance => {
                     redistribution.stub_areas.extend(parse_area_id(id));
+                }
+                ["distribute-list", list, "out", "connected"] if is_in_instance => {
+                    redistribution.distribute_list = Some((*list).to_owned());
                 }
                 ["summary-address", network, options @ ..] if is_in_instance => {
                     let is_advertised = !options.contains(&"no-advertise");

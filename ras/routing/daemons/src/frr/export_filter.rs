@@ -1,4 +1,4 @@
-//! Predicts whether bgpd's outbound filters deny a prefix that it does not announce yet.
+//! Predicts whether FRR's outbound filters deny a prefix that it does not announce yet.
 //!
 //! This covers prefix lists, and access lists without wildcard bits. Any other clause of a route
 //! map may match, so only a certain denial counts.
@@ -48,7 +48,7 @@ fn parse_route_map(text: &str, prefix: IpNet) -> Option<Vec<RouteMapEntry>> {
 fn evaluate_access_list(text: &str, prefix: IpNet) -> Option<bool> {
     for line in text.lines() {
         let (action, is_match) = match line.split_whitespace().collect::<Vec<_>>()[..] {
-            [] | ["BGP:"] | ["Zebra", ..] => continue,
+            [] | ["BGP:" | "OSPF:"] | ["Zebra", ..] => continue,
             ["seq", _, action, "any"] => (action, true),
             ["seq", _, action, net] => (action, net.parse::<IpNet>().ok()?.contains(&prefix)),
             ["seq", _, action, net, "exact-match"] => {
@@ -60,7 +60,8 @@ fn evaluate_access_list(text: &str, prefix: IpNet) -> Option<bool> {
             return Some(action == "permit");
         }
     }
-    Some(false)
+    // Unlike bgpd, ospfd ignores a missing list.
+    Some(text.trim() == "OSPF:")
 }
 
 fn has_aggregate(running_config: &str, prefix: IpNet) -> bool {
@@ -170,7 +171,7 @@ impl FrrClient {
         Ok(if denies { Some(false) } else { text.contains(" yields PERMIT ").then_some(true) })
     }
 
-    async fn access_list_permits(
+    pub(super) async fn access_list_permits(
         &mut self,
         name: &str,
         prefix: IpNet,

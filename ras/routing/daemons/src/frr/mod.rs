@@ -35,9 +35,9 @@ use crate::route::{ExportReport, PeerExportStatus, PreflightAssessment, Prefligh
 use crate::settings::{FrrSettings, RoutingProtocol};
 use assessments::{
     assess_advertisement_intervals, assess_bgp_graceful_restart, assess_competing_stub_link,
-    assess_export_policy, assess_only_stub_areas, assess_ospf_graceful_restart,
-    assess_redistribution, assess_router_id, assess_summaries, assess_version,
-    assess_withholding_map,
+    assess_denying_filter, assess_export_policy, assess_only_stub_areas,
+    assess_ospf_graceful_restart, assess_redistribution, assess_router_id, assess_summaries,
+    assess_version, assess_withholding_map,
 };
 use commands::{OspfRedistributionConfig, family_name, ospf_instance_line, vrf_argument};
 use show_json::Neighbour;
@@ -529,11 +529,7 @@ impl FrrClient {
                     && let Some(filter) =
                         self.find_denying_filter(&neighbours, prefix, deadline).await?
                 {
-                    assessments.push(PreflightAssessment::bad(
-                        PreflightCheck::ExportPolicy,
-                        format!("FRR would send {prefix} to no router: its {filter} denies it"),
-                        "permit the prefix there",
-                    ));
+                    assessments.push(assess_denying_filter(&filter, prefix));
                 } else {
                     assessments.extend(neighbours.iter().map(assess_export_policy));
                 }
@@ -556,6 +552,12 @@ impl FrrClient {
                 assessments.push(assess_redistribution(&redistribution, &self.settings.route_map));
                 assessments.push(assess_ospf_graceful_restart(&redistribution));
                 assessments.extend(assess_summaries(&redistribution, prefix));
+                if let Some(list) = &redistribution.distribute_list
+                    && self.access_list_permits(list, prefix, deadline).await? == Some(false)
+                {
+                    assessments
+                        .push(assess_denying_filter(&format!("distribute-list {list}"), prefix));
+                }
                 if !redistribution.stub_areas.is_empty() {
                     let areas =
                         show_json::parse_attached_areas(&self.show_json("", deadline).await?);

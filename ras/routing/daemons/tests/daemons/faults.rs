@@ -123,18 +123,22 @@ fn preflight_finds_a_stub_area_in_frr() {
 }
 
 #[test]
-fn preflight_finds_a_summary_around_the_prefix_in_frr() {
-    for (summary, expected) in [
-        ("192.0.2.0/24", Some(PreflightCheck::Metric)),
-        ("192.0.2.0/24 no-advertise", Some(PreflightCheck::Configuration)),
-        ("192.0.3.0/24 no-advertise", None),
+fn preflight_finds_what_hides_the_prefix_from_ospf_in_frr() {
+    for (line, expected) in [
+        ("summary-address 192.0.2.0/24", Some(PreflightCheck::Metric)),
+        ("summary-address 192.0.2.0/24 no-advertise", Some(PreflightCheck::Configuration)),
+        ("summary-address 192.0.3.0/24 no-advertise", None),
+        ("distribute-list NO out connected", Some(PreflightCheck::ExportPolicy)),
+        ("distribute-list YES out connected", None),
+        ("distribute-list MISSING out connected", None),
     ] {
         let Some(lab) = Lab::new(&["/usr/lib/frr/zebra", "/usr/lib/frr/ospfd"]) else { return };
-        let options = format!("router ospf\n summary-address {summary}\nexit\n");
+        let lists = "access-list NO permit 192.0.3.0/24\naccess-list YES permit 192.0.2.0/24\n";
+        let options = format!("{lists}router ospf\n {line}\nexit\n");
         let site = SiteDaemon::frr_ospf(&lab, &options);
         lab.run_at_site(async || {
             site.start();
-            assert_eq!(failed_preflight_checks(&site).await, expected.as_slice(), "{summary}");
+            assert_eq!(failed_preflight_checks(&site).await, expected.as_slice(), "{line}");
         });
     }
 }

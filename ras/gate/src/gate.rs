@@ -205,6 +205,10 @@ impl Gate {
         self.gates_arp
     }
 
+    pub fn is_guarded(&self, address: IpAddr) -> bool {
+        self.is_open_by_address.contains_key(&address)
+    }
+
     fn add_to_guarded_set(&mut self, address: IpAddr) -> Result<(), GateError> {
         self.commit_to_all_tables("protect", |batch, table| {
             if table_supports_address(table, address) {

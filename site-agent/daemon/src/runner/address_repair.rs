@@ -261,14 +261,14 @@ impl AddressWriter {
             let mut secondaries = self.assigned.iter().filter(|other| copy.is_primary_for(other));
             secondaries.any(|other| !self.target.records().held.contains_key(&other.ip))
         };
-        let needs_placeholder = copies.clone().all(|a| a.prefix_len != 32);
-        let mut has_placeholder = false;
+        let needs_second_copy = copies.clone().all(|a| a.prefix_len != 32);
+        let mut has_second_copy = false;
         if let Some(copy) = copies.find(|a| displaces_host_address(a)) {
             // With an address's last copy, the kernel deletes the routes that have it as `src`.
-            // After an error or a crash, the placeholder expires.
-            if needs_placeholder {
+            // After an error or a crash, the second copy expires.
+            if needs_second_copy {
                 self.vip.add_address(link, ip, 32, MIN_ADDRESS_LIFETIME)?;
-                has_placeholder = true;
+                has_second_copy = true;
             }
             self.vip.delete_address(link, ip, copy.prefix_len)?;
             is_intact = false;
@@ -280,7 +280,7 @@ impl AddressWriter {
             self.vip.restore_saved_routes();
         }
         self.target.record_assignment(ip, lifetime);
-        if has_placeholder && prefix_len != 32 {
+        if has_second_copy && prefix_len != 32 {
             let _ = self.vip.delete_address(link, ip, 32); // otherwise it expires
         }
         let announce_at = self.next_announcements.entry(ip).or_insert(now + ANNOUNCE_INTERVAL);

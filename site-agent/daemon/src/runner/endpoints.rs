@@ -151,7 +151,8 @@ impl Endpoints {
         settings: &TicketSettings,
         address: &AddressConfig,
     ) -> bool {
-        is_gated(settings, address) && matches!(self.gate, LazyHandle::Ready(_))
+        is_gated(settings, address)
+            && matches!(&self.gate, LazyHandle::Ready(gate) if gate.is_guarded(address.ip))
     }
 
     fn add_to_gate(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {

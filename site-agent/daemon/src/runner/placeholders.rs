@@ -1,7 +1,6 @@
 //! Puts a ticket's addresses on `lo` while its resources start, so that they can bind to them.
 //!
-//! Only an address behind a shut gate gets a placeholder, so no client arrives early, and one that
-//! a crash leaves behind is harmless until it expires.
+//! Only an address behind a shut gate gets a placeholder, so no client arrives early.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,14 +8,25 @@ use std::time::Duration;
 use tierce_config::AddressConfig;
 
 use super::RunPhase;
-use super::endpoints::prefix_length;
+use super::endpoints::{Endpoints, prefix_length};
 use super::event_loop::RunnerTask;
 
 const MAX_PLACEHOLDER_LIFETIME: Duration = Duration::from_mins(10);
 
-fn is_own_placeholder(address: &AddressConfig) -> bool {
+fn placeholder_becomes_address(address: &AddressConfig) -> bool {
     let host_prefix_len = if address.ip.is_ipv4() { 32 } else { 128 };
     address.interface.as_deref() == Some("lo") && prefix_length(address) == host_prefix_len
+}
+
+/// Removes the placeholders of an agent that has failed during a start.
+pub(super) fn remove_leftover_placeholders(endpoints: &mut Endpoints, addresses: &[AddressConfig]) {
+    let Ok(vip) = endpoints.vip_manager() else { return };
+    let (Ok(loopback), Ok(assigned)) = (vip.find_link("lo"), vip.list_addresses()) else { return };
+    for copy in assigned.iter().filter(|copy| copy.is_on(loopback) && !copy.is_permanent) {
+        if addresses.iter().any(|address| address.ip == copy.ip && address.interface.is_some()) {
+            let _ = vip.delete_placeholder(copy.ip); // otherwise it expires
+        }
+    }
 }
 
 impl RunnerTask {
@@ -27,17 +37,19 @@ impl RunnerTask {
         let addresses = entry.settings.addresses.iter();
         let mut addresses: Vec<_> = addresses.filter(|a| a.interface.is_some()).collect();
         addresses.retain(|address| self.endpoints.has_working_gate(&entry.settings, address));
-        if addresses.is_empty() || entry.state_machine.needs_endpoint_renewals() {
+        if addresses.is_empty()
+            || entry.is_adopting
+            || entry.state_machine.needs_endpoint_renewals()
+        {
             return;
         }
         let Ok(vip) = self.endpoints.vip_manager() else { return };
         let Ok(assigned) = vip.list_addresses() else { return };
-        let mut foreign: BTreeSet<_> = assigned.iter().map(|address| address.ip).collect();
-        for placeholder in std::mem::take(&mut entry.placeholders) {
-            foreign.remove(&placeholder.ip);
-        }
+        let permanent = assigned.iter().filter(|address| address.is_permanent);
+        let permanent: BTreeSet<_> = permanent.map(|address| address.ip).collect();
+        entry.placeholders.clear();
         let lifetime = start_timeout.min(MAX_PLACEHOLDER_LIFETIME);
-        for address in addresses.into_iter().filter(|address| !foreign.contains(&address.ip)) {
+        for address in addresses.into_iter().filter(|address| !permanent.contains(&address.ip)) {
             let interface = address.interface.as_deref().unwrap_or_default();
             match vip.add_placeholder(interface, address.ip, lifetime) {
                 Ok(()) => entry.placeholders.push(address.clone()),
@@ -58,7 +70,7 @@ impl RunnerTask {
         }
         let Ok(vip) = self.endpoints.vip_manager() else { return };
         for address in std::mem::take(&mut entry.placeholders) {
-            if !(has_addresses && is_own_placeholder(&address))
+            if !(has_addresses && placeholder_becomes_address(&address))
                 && let Err(reason) = vip.delete_placeholder(address.ip)
             {
                 tracing::warn!(ip = %address.ip, %reason, "its copy on lo stays until it expires");

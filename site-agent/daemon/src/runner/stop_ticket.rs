@@ -88,6 +88,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     let local = TicketSettings { routes: Vec::new(), dns: Vec::new(), ..settings.clone() };
     endpoints.prepare_for_ticket(&local);
     let shut_result = endpoints.shut(&local);
+    super::placeholders::remove_leftover_placeholders(&mut endpoints, &local.addresses);
     let started_at = tokio::time::Instant::now();
     let withdrawals = crate::routes::spawn_emergency_withdrawals(
         &settings.routes,

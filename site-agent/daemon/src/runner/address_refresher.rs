@@ -20,6 +20,8 @@ pub(super) struct AddressRefresh {
     pub(super) deadline: HolderTime,
     /// The address stays after `deadline`, but is not restored any more.
     pub(super) outlives_lease: bool,
+    /// The ticket's resources still start, so only the copy on `lo` is renewed.
+    pub(super) is_placeholder: bool,
 }
 
 #[derive(Default)]
@@ -99,6 +101,7 @@ mod tests {
             interface: Some("eth0".to_owned()),
             deadline: HolderTime::from_nanos(deadline_ns),
             outlives_lease: false,
+            is_placeholder: false,
         }
     }
 

@@ -17,6 +17,7 @@ use tierce_ticket::time::HolderTime;
 
 use super::address_refresher::AddressRefresh;
 use super::clock;
+use super::placeholders::set_placeholder;
 
 /// The address lifetime under loss policy `freeze`, where the address must outlive the lease.
 pub(super) const INFINITE_ADDRESS_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
@@ -170,7 +171,10 @@ impl AddressWriter {
             let _ = self.announce_system_address(refresh); // a later renewal repeats it
             return;
         };
-        if let Err(error) = self.refresh_or_restore(refresh, interface) {
+        if refresh.is_placeholder {
+            // A later renewal repeats it, and the start has logged a lasting error.
+            let _ = set_placeholder(&mut self.vip, interface, refresh.ip, refresh.deadline);
+        } else if let Err(error) = self.refresh_or_restore(refresh, interface) {
             let mut records = self.target.records();
             let held = records.held.entry(refresh.ip).or_default();
             (held.checked_at, held.error) = (clock::now(), Some(error.to_string()));
@@ -348,6 +352,7 @@ mod tests {
             interface: Some("lo".into()),
             deadline: clock::now() + Duration::from_secs(50),
             outlives_lease: false,
+            is_placeholder: false,
         });
         assert!(writer.vip.list_addresses().unwrap().iter().any(|a| a.ip == ip), "{ip}");
     }

@@ -145,7 +145,7 @@ impl RunnerTask {
         let timeout =
             self.assign_action_timeout(index, resource_index, operation_id, action, timeout);
         if action == Action::Start {
-            self.add_placeholders(index, timeout);
+            self.add_placeholders(index);
         }
         let managed = &mut self.tickets[index];
         let Some(component) = managed.settings.components.get(resource_index).cloned() else {

@@ -405,10 +405,15 @@ impl Endpoints {
         }
     }
 
-    pub(super) fn delete_address(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
+    /// After this returns, no earlier renewal can add the address or its placeholder again.
+    pub(super) fn cancel_refresh(&self, ip: IpAddr) {
         if let Some(refresher) = &self.address_refresher {
-            refresher.cancel(address.ip);
+            refresher.cancel(ip);
         }
+    }
+
+    pub(super) fn delete_address(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
+        self.cancel_refresh(address.ip);
         self.address_repair.record_removal(address.ip);
         let (Some(name), Ok(vip)) = (&address.interface, self.vip_manager()) else { return Ok(()) };
         match vip.find_link_of_address(name, address.ip) {
@@ -433,9 +438,13 @@ impl Endpoints {
     }
 
     /// Extends gates and address lifetimes. Gates with the same deadline share one transaction.
-    pub(crate) fn renew_gates_and_addresses(&mut self, open: &[(&TicketSettings, HolderTime)]) {
+    pub(super) fn renew_gates_and_addresses(
+        &mut self,
+        open: &[(&TicketSettings, HolderTime)],
+        placeholders: Vec<AddressRefresh>,
+    ) {
         let mut by_deadline: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
-        let mut leased = Vec::new();
+        let mut leased = placeholders;
         for (settings, deadline) in open {
             let outlives_lease = settings.lease_loss_action == LeaseLossAction::Freeze;
             for address in &settings.addresses {
@@ -448,6 +457,7 @@ impl Endpoints {
                     interface: address.interface.clone(),
                     deadline: *deadline,
                     outlives_lease,
+                    is_placeholder: false,
                 });
             }
         }

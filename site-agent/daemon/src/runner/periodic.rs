@@ -133,11 +133,12 @@ impl RunnerTask {
             })
             .filter_map(|index| Some((index, self.endpoints_shut_at(index)?)))
             .collect();
-        if open.is_empty() {
+        let placeholders = self.placeholder_refreshes();
+        if open.is_empty() && placeholders.is_empty() {
             return;
         }
         let list: Vec<_> = open.iter().map(|(i, at)| (&self.tickets[*i].settings, *at)).collect();
-        self.endpoints.renew_gates_and_addresses(&list);
+        self.endpoints.renew_gates_and_addresses(&list, placeholders);
     }
 
     /// Sends the leases of running and draining tickets to the site's nodes. Does nothing if the

@@ -1,5 +1,6 @@
 //! Starts blocking work without making a thread on the lease's path wait (decision 0092).
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::pending;
 use std::io;
@@ -13,7 +14,9 @@ use tokio::task::{JoinError, JoinHandle};
 
 use crate::priority::{self, Priority};
 
-type Job = Box<dyn FnOnce() + Send>;
+/// Tokio compiles about a hundred functions for each type of task, so the types are erased.
+type Job<R = ()> = Box<dyn FnOnce() -> R + Send>;
+type ErasedResult = Box<dyn Any + Send>;
 
 /// Each has its own thread, so that a task for an idle pool does not wait behind a program's start.
 #[derive(Clone, Copy)]
@@ -32,6 +35,7 @@ pub(crate) enum Queue {
 pub fn spawn_blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> JoinHandle<R> {
+    let work: Job<R> = Box::new(work);
     if priority::is_current_thread_preferred() {
         tokio::spawn(run_blocking(work))
     } else {
@@ -48,6 +52,11 @@ pub fn spawn_blocking<R: Send + 'static>(
 pub fn run_blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> impl Future<Output = R> + Send + 'static {
+    let result = run_job(Box::new(|| Box::new(work())));
+    async move { *result.await.downcast().expect("the job returns an `R`") }
+}
+
+fn run_job(work: Job<ErasedResult>) -> impl Future<Output = ErasedResult> + Send + 'static {
     let (runtime, (task_tx, task_rx)) = (Handle::current(), oneshot::channel());
     let submit = move || drop(task_tx.send(submit_to_pool(&runtime, work)));
     match priority::is_current_thread_preferred().then(|| start_spawner(Queue::BlockingTasks)) {
@@ -66,10 +75,7 @@ pub fn run_blocking<R: Send + 'static>(
 }
 
 #[expect(clippy::disallowed_methods, reason = "this module is the replacement")]
-fn submit_to_pool<R: Send + 'static>(
-    runtime: &Handle,
-    work: impl FnOnce() -> R + Send + 'static,
-) -> JoinHandle<R> {
+fn submit_to_pool<R: Send + 'static>(runtime: &Handle, work: Job<R>) -> JoinHandle<R> {
     runtime.spawn_blocking(work)
 }
 

@@ -26,7 +26,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run
-      - run: .ci/run long doc
+      - run: .ci/run long doc clippy
       - if: failure()
         uses: actions/upload-artifact@v7
         with:

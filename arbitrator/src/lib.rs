@@ -31,7 +31,7 @@
 //! shutdown), `tenant` and `supervisor` (tenants in service), `maintenance` (certificates, quotas,
 //! retries), `control`, `metrics`, `http`, `report` (output), `hardening`, `limits`.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod admin;
 mod cli;

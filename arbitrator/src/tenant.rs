@@ -212,6 +212,7 @@ fn truncate_to_line(text: &str) -> String {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::assert_matches;
 

@@ -14,7 +14,7 @@
 //! Invariants: a stop reports success only after it has verified the stop; no action outlasts its
 //! timeout; a probe changes nothing.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 mod agents;

@@ -97,6 +97,18 @@ fn no_program_is_built_with_mutants() {
     }
 }
 
+/// The default run lints a library or program only as it compiles its tests.
+#[test]
+fn every_library_and_program_is_compiled_as_a_test() {
+    for package in cargo_metadata()["packages"].as_array().expect("packages") {
+        for target in package["targets"].as_array().expect("targets") {
+            let is_built = ["lib", "bin"].iter().any(|kind| target["kind"][0] == *kind)
+                && target["required-features"].is_null();
+            assert!(!is_built || target["test"] == true, "{} has `test = false`", target["name"]);
+        }
+    }
+}
+
 /// With a second optimized profile, the packaged binaries could differ from those that the tests
 /// run.
 #[test]

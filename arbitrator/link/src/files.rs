@@ -42,6 +42,7 @@ pub fn ensure_regular_file(file: &File) -> io::Result<()> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use super::*;
 

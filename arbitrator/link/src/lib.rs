@@ -21,7 +21,7 @@
 //! - *datagrams never wait, frames keep order*: a delayed renewal is worthless, but a delayed
 //!   ledger entry is not.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod alpn;
 mod budget;

@@ -15,7 +15,7 @@
 //! If a queue is full, protocol messages are dropped, because the protocol tolerates their loss.
 //! Holder commands must not be lost, so an overflow of those stops the member.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod boot_marker;
 mod clocks;

@@ -42,7 +42,7 @@
 //! incarnation of this store id, or the same one twice, knows that this is an older copy. It must
 //! not count its votes.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![deny(unsafe_code)]
 
 mod control;

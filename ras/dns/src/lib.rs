@@ -28,7 +28,7 @@
 //! - A CNAME at the name fails the update, and a wildcard is never taken for the fence record.
 //! - A lost answer is never treated as a refusal.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 pub mod client;

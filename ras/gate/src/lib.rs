@@ -25,7 +25,7 @@
 //! The gate cannot keep another tool from deleting the table (`nft flush ruleset`). A
 //! [`GateRepairer`] restores it from the [`IntentStore`] that [`Gate::install_with_intents`] keeps.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 #[forbid(unsafe_code)]
 mod clock;

@@ -4,7 +4,7 @@
 //! may get any of them, so the attempt succeeds only if all of them answer.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod http;
 mod mysql_greeting;

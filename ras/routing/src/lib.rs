@@ -10,7 +10,7 @@
 //! traffic to a site whose lease has expired.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod announcer;
 mod backend;

@@ -44,7 +44,7 @@
 //!   error's code is never 0.
 //! - Control characters in text from a daemon or a file are escaped before it reaches the terminal.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod advise;
 mod alerts;

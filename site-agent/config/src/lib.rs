@@ -10,7 +10,7 @@
 //! Invariant: a [`Config`] returned by [`Config::load`] or [`Config::parse`] has no error-level
 //! diagnostic.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod alerts;
 mod authority;

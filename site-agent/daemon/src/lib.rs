@@ -29,7 +29,7 @@
 //! | [`report`] | collects this machine's part of a diagnostic report |
 //! | `limits` | timeouts, intervals and size limits |
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod address_claims;
 mod agent;

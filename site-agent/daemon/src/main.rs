@@ -1,7 +1,7 @@
 //! The `tierce-agent` binary. When invoked under the name of the `ocf:tierce:primary` resource
 //! agent, it acts as that agent instead.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -144,6 +144,7 @@ fn read_ticket_from_env(owner: &ProcessOwner, pid: i32) -> Option<String> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use super::*;
     use std::os::unix::process::CommandExt;

@@ -4,7 +4,7 @@
 //! or opens its files. The `helper` stays root, and does the few things that the store's `Profile`
 //! allows. An *observer* is such a pair that stays, and so keeps its connection to the server.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod arguments;
 mod health;

@@ -8,7 +8,7 @@
 //! - [`stop`]: what follows a stop action (C4), and what proves a stop (C3).
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod lease;
 pub mod limits;

@@ -24,7 +24,7 @@
 //! Data flow: [`ResourceSpec`] → [`Executor::run`] (queues, limits) → `command` (program and
 //! environment) → `process` (run, watch, kill, capture) or `systemd` (D-Bus) → [`Outcome`].
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod containment;
 pub mod emergency;

@@ -28,7 +28,7 @@
 //!
 //! For operators: docs/how-to/fencing.md.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![deny(unsafe_code)]
 
 mod agents;

@@ -402,6 +402,7 @@ fn run_bmc_action(
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use tierce_tests::skip::has_programs;
 

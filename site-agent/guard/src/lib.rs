@@ -28,7 +28,7 @@
 //! - A restarted guard inherits the tickets whose lease is on tmpfs. The agent still registers all
 //!   tickets again.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 #[forbid(unsafe_code)]
 pub mod client;

@@ -10,7 +10,7 @@
 //! - [`BorrowedLease`]: the borrower's side.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod api;
 mod borrower;

@@ -17,7 +17,7 @@ use crate::parts::{
 use crate::process::{parse_command, stdout_if_success};
 use crate::runner::{self, Part, PartAction, PartRunner};
 use crate::setup::{
-    BUILD_BENCHMARKS, BUILD_DEB, BUILD_PROGRAMS, FETCH_VALKEY, INSTALL_PACKAGES,
+    BUILD_BENCHMARKS, BUILD_DEB, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY, INSTALL_PACKAGES,
     MUTANTS_CARGO_ARGS, cargo_release_command, install_packages, with_conda_packages,
 };
 use crate::{commands, nextest};
@@ -48,6 +48,7 @@ const STEADY_SOAK_COMMAND: &str = "tierce-bench steady --check --only soak --min
 
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     parts::RUSTDOC_CHECK,
+    parts::CLIPPY,
     long_job_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
         parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.long_run_seed.to_string()])
     })
@@ -349,6 +350,13 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
         cx.run_release_binaries(&["tierce-mutants"])
     }),
+    long_job("more-simulations", "tries more seeds for the ring, and search orders", |cx| {
+        let options = "--profile simulations --run-ignored all";
+        let mut tests = nextest::prebuilt_tests_command(cx, options);
+        tests.args(["-E", "test(random_faults_preserve_total_order) or test(search_order)"]);
+        nextest::run_and_record_results(cx, tests.env("RING_SEEDS", "100..1100"), &[])
+    })
+    .with_prerequisites(&[&BUILD_TESTS]),
     long_job("model-small", "explores all small scopes completely", |cx| {
         cx.run_release_binaries(&["tierce-model"])
     }),

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use crate::context::PartContext;
 use crate::process::parse_command;
 use crate::report::TestResults;
+use crate::setup::HUGE_PAGES_FOR_RUSTC;
 
 const BINARY_LIST_FILE: &str = "test-programs.json";
 
@@ -18,6 +19,7 @@ pub(crate) fn build_test_binaries(cx: &PartContext<'_>) -> Result<()> {
          --message-format json",
     );
     build.env("RUSTC_WRAPPER", std::path::absolute("tests/rustc-wrapper.sh")?);
+    build.envs([HUGE_PAGES_FOR_RUSTC]);
     let list = cx.capture_stdout(&mut build)?;
     Ok(fs::write(cx.target_path(BINARY_LIST_FILE), list)?)
 }

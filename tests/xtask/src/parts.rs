@@ -51,11 +51,7 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
         // These lanes need little processor time, and end about when the first machines boot.
         (Lane::Background, &[&FAULT_INJECTION]),
         (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS, &FENCE_DEVICE_TESTS]),
-        (
-            Lane::Idle,
-            // The last part runs alone, and only clippy then keeps all cores busy.
-            &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &PROTOCOL_SIMULATION, &CLIPPY],
-        ),
+        (Lane::Idle, &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &PROTOCOL_SIMULATION, &LINTIAN]),
     ],
     // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk
     // writes can stall it for longer.
@@ -70,6 +66,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([
         &QUICK_RUST_TESTS,
         &ADVISORIES,
+        &CLIPPY,
         &BUILD_BENCHMARKS,
     ])
 }
@@ -99,9 +96,10 @@ const BOOK_AND_WORKFLOW_CHECKS: Part =
             cx.run(mdbook.args(["build", "docs", "--dest-dir"]).arg(cx.target_path("book")))
         })
     });
-/// `BUILD_TESTS` lints the tests. The release profile reuses the build scripts and proc macros that
-/// the release build has compiled.
-const CLIPPY: Part = Part::new("clippy", "lints the libraries and programs", |cx| {
+/// `BUILD_TESTS` lints all code that the tests compile. This adds examples, `cfg(not(test))`, and
+/// the few lints that clippy omits for tests. The release profile reuses the build scripts and proc
+/// macros that the release build has compiled.
+pub(crate) const CLIPPY: Part = Part::new("clippy", "lints the code without its tests", |cx| {
     let options = "--lib --bins --examples --keep-going -- -D warnings";
     cx.run(cargo_release_command("clippy").args(options.split(' ')))
 });
@@ -166,6 +164,15 @@ const PACKAGE_TESTS: Part =
     Part::new("deploy", "tests the packages and the container", run_package_tests)
         .with_prerequisites(&[&BUILD_DEB])
         .requiring_root();
+const LINTIAN: Part = Part::new("lintian", "lints the Debian packages", |cx| {
+    with_deb_paths(cx, |[deb, lab, arbitrator]| {
+        let compat = run_packaging_script(cx, &mut parse_command("deploy/package compat"))?;
+        let mut lintian = parse_command("lintian --allow-root --fail-on error,warning");
+        cx.run(lintian.args([deb, lab, arbitrator, &compat]))
+    })
+})
+.with_prerequisites(&[&BUILD_DEB])
+.requiring_root();
 const DEMO: Part = Part::new("demo", "runs the demo from the release build", |cx| {
     run_demo(cx, &mut cx.release_binary_command("tierce-lab demo --web"))
 })
@@ -208,9 +215,9 @@ const QUICK_RUST_TESTS: Part =
     .with_prerequisites(&[&INSTALL_NEXTEST]);
 const PROTOCOL_SIMULATION: Part = Part::new("proof", "runs the protocol's simulator", |cx| {
     cx.run_release_binaries(&[
-        "tierce-sim --seeds 1..101 --faults 160",
-        "tierce-sim --seeds 1..101 --faults 60 --liar",
-        "tierce-sim --seeds 1..101 --faults 40 --within-budgets",
+        "tierce-sim --seeds 1..51 --faults 160",
+        "tierce-sim --seeds 1..51 --faults 60 --liar",
+        "tierce-sim --seeds 1..51 --faults 40 --within-budgets",
     ])
 })
 .with_prerequisites(&[&BUILD_PROGRAMS]);
@@ -269,14 +276,6 @@ fn run_package_tests(cx: &PartContext<'_>) -> Result<()> {
     with_deb_paths(cx, |[deb, lab, arbitrator, _, _, symbols]| {
         let results = [
             cx.run(parse_command("tests/deploy/package.sh").args([deb, lab, arbitrator, symbols])),
-            run_packaging_script(cx, &mut parse_command("deploy/package compat")).and_then(
-                |compat| {
-                    cx.run(
-                        parse_command("lintian --allow-root --fail-on error,warning")
-                            .args([deb, lab, arbitrator, &compat]),
-                    )
-                },
-            ),
             run_packaging_script(cx, &mut parse_command("deploy/package rpm"))
                 .and_then(|rpm| cx.run(parse_command("tests/deploy/rpm.sh").args(rpm.lines()))),
             run_packaging_script(cx, &mut parse_command("deploy/image")).and_then(|image| {

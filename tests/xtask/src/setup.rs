@@ -20,6 +20,9 @@ pub(crate) const MUTANTS_CARGO_ARGS: [&str; 2] =
 /// Relative to cargo's target directory.
 pub(crate) const MACHINE_IMAGE_DIR: &str = "machines/image";
 const DEB_PATH_FILE: &str = "deb-path";
+/// A setting of jemalloc, which rustc uses. It does not change the compiled code.
+pub(crate) const HUGE_PAGES_FOR_RUSTC: (&str, &str) =
+    ("MALLOC_CONF", "thp:always,metadata_thp:always");
 
 pub(crate) const INSTALL_PACKAGES: Part = Part::new("apt", "installs tests/packages.txt", |cx| {
     install_packages(cx, &fs::read_to_string("tests/packages.txt")?)
@@ -42,8 +45,10 @@ pub(crate) const FETCH_VALKEY: Part = Part::new("valkey", "fetches Valkey", |cx|
 })
 .with_prerequisites(&[&INSTALL_PACKAGES]);
 pub(crate) const BUILD_PROGRAMS: Part =
-    Part::new("programs", "builds the programs (at first 20 minutes on two cores)", |cx| {
-        cx.run(cargo_release_command("build").args(["--bins", "--exclude", "tierce-bench"]))
+    Part::new("programs", "builds the programs (15 to 30 minutes on two cores)", |cx| {
+        let mut build = cargo_release_command("build");
+        build.args(["--bins", "--exclude", "tierce-bench"]);
+        cx.run(build.env("CARGO_BUILD_WARNINGS", "deny"))
     });
 pub(crate) const BUILD_BENCHMARKS: Part =
     Part::new("bench-program", "builds the benchmarks", |cx| {
@@ -51,7 +56,7 @@ pub(crate) const BUILD_BENCHMARKS: Part =
     })
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_PROGRAMS]);
 pub(crate) const BUILD_TESTS: Part =
-    Part::new("test-programs", "builds and lints the Rust tests", nextest::build_test_binaries)
+    Part::new("test-programs", "builds the Rust tests, and lints", nextest::build_test_binaries)
         .with_prerequisites(&[&INSTALL_NEXTEST, &BUILD_PROGRAMS]);
 pub(crate) const BUILD_DEB: Part = Part::new("deb", "builds the Debian package", build_deb)
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_PROGRAMS])
@@ -60,7 +65,10 @@ pub(crate) const BUILD_DEB: Part = Part::new("deb", "builds the Debian package",
 /// Returns a cargo command for the release build of the whole workspace. Selecting a single package
 /// would enable different features in its dependencies, and cargo would compile them again.
 pub(crate) fn cargo_release_command(subcommand: &str) -> Command {
-    parse_command(&format!("cargo {subcommand} --release --workspace --locked --quiet"))
+    let mut cargo =
+        parse_command(&format!("cargo {subcommand} --release --workspace --locked --quiet"));
+    cargo.envs([HUGE_PAGES_FOR_RUSTC]);
+    cargo
 }
 
 pub(crate) fn install_cargo_tool(cx: &PartContext<'_>, name: &str) -> Result<()> {

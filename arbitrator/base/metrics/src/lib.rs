@@ -7,7 +7,7 @@
 //! The page uses Prometheus' text format, version 0.0.4. Every scraper reads it, and
 //! `promtool check metrics` validates it.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 mod catalog;

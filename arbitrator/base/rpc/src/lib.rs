@@ -8,7 +8,7 @@
 //! Only root and the daemon's own user may connect. The socket's file mode enforces this, and the
 //! server also checks each peer's user id. [`Listener::bind_for_group`] is the exception.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod blocking;
 mod client;

@@ -23,7 +23,7 @@
 //! 4. A `ReportArchive` holds the recordings of many machines. [`Redactor`] removes their secrets.
 //! 5. [`merge`] orders the records of many processes, and [`Entry`] prints one.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod limits;
 

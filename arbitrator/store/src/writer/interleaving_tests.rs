@@ -3,6 +3,8 @@
 //! Each completed batch is compared with what a reader of the directory finds at that moment.
 //! `tests/power_cut.rs` checks that the data is also on the disk by then.
 
+#![expect(clippy::disallowed_methods, reason = "only tests")]
+
 use std::path::{Path, PathBuf};
 use std::sync::Mutex as StdMutex;
 use std::sync::atomic::AtomicU64 as StdAtomicU64;

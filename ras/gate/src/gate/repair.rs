@@ -308,6 +308,7 @@ impl Gate {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::process::Command;
     use std::time::Duration;

@@ -1,5 +1,7 @@
 //! A network namespace for the calling test, with the veth pair `v0` and `v1`.
 
+#![expect(clippy::disallowed_methods, reason = "only tests")]
+
 use std::process::Command;
 
 pub(super) fn run_ip(args: &str) -> String {

@@ -24,7 +24,7 @@
 //! - `read-before-judged`: the socket is drained before a timer may declare the peer dead.
 //! - No packet from a peer makes this crate panic, or keep more than a few anomalies.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 pub mod config;

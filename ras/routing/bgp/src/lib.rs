@@ -24,7 +24,7 @@
 //! - No route outlives its session.
 //! - Nothing that a peer sends can make this crate panic.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![deny(unsafe_code)]
 
 pub mod anomaly;

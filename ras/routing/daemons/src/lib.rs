@@ -33,7 +33,7 @@
 //! - *matched responses*: a connection that has missed a response is not used again.
 //! - Nothing that a daemon sends can make this crate panic.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 pub mod bird;

@@ -36,7 +36,7 @@
 //! - If an LSA changes too early for the routers, the change waits and is not lost.
 //! - Nothing that a neighbour sends can make this crate panic or use unbounded memory.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 pub mod anomaly;

@@ -81,6 +81,7 @@ fn live_process_group(pid: i32) -> Option<i32> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::io::Read as _;
     use std::os::unix::process::CommandExt as _;

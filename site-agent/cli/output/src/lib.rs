@@ -16,7 +16,7 @@
 //! | `overview` | the nodes, copies, routes, names and headroom in screens and reports |
 //! | `limits` | timeouts and progress intervals |
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod args;
 pub mod client;

@@ -167,6 +167,7 @@ fn with_api_version<T: Serialize>(view: &T) -> Result<Value, Failure> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use tierce_tests::skip::has_programs;
 

@@ -179,6 +179,7 @@ fn spawn_input_reader() -> mpsc::Receiver<Event> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::process::Command;
     use std::time::Duration;

@@ -34,7 +34,7 @@
 //! - `kept-first`: a change of the configuration is acknowledged only when it is on this node's
 //!   disk too.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod agent;
 pub mod commands;

@@ -1,6 +1,6 @@
 //! The binary of `tierce-site-node`. Everything is in the library, which the demo links too.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 use std::process::ExitCode;
 

@@ -22,7 +22,7 @@
 //! - `one-order`: a listener gets deliveries and views in the ring's order without a gap, or is
 //!   told that it has fallen behind.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![deny(unsafe_code)]
 
 pub mod limits;

@@ -14,7 +14,7 @@
 //! [`collect_handover_inputs`] and [`decide_handover`] choose the site, for every cause.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod candidates;
 mod decision;

@@ -406,6 +406,7 @@ impl CopyTasks {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use super::*;
 

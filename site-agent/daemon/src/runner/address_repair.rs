@@ -325,6 +325,7 @@ impl AddressWriter {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use super::*;
 

@@ -3,7 +3,7 @@
 //! A driver runs as the store's user, on one thread. [`HelperClient`] provides the few things that
 //! need root. An error reaches the operator as one line, with its causes.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod background_scan;
 pub mod helper;

@@ -1,7 +1,7 @@
 //! The data driver for DRBD 8.4 with two copies and protocol C. `tierce-drbd-rules` has its
 //! decisions. It runs as root, because only root can control DRBD.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod device;
 mod handler;

@@ -1,6 +1,6 @@
 //! The data driver for MariaDB.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod applier;
 mod closed_log;

@@ -7,7 +7,7 @@
 //! At a site of many nodes, each copy is a member of the site's Patroni cluster. The dynamic
 //! configuration applies to all members, so only the leader changes it.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod base_config;
 mod check;

@@ -1,6 +1,6 @@
 //! The data driver for PostgreSQL 15 and later. The Patroni driver shares its public modules.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 pub mod access_fault;
 mod admission;

@@ -4,7 +4,7 @@
 //! standard input, and prints the reply. Both replies come from the store's user, so a caller
 //! bounds their size and time, and validates them.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod account;
 pub mod setup;

@@ -1,6 +1,6 @@
 //! The data driver for Valkey and Redis.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod config_files;
 mod replication;

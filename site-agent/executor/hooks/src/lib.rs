@@ -7,7 +7,7 @@
 //! - `in-order`: a hook gets one event at a time, in the order in which they were sent.
 //! - `never-silent`: each event is counted as sent, lost or waiting.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod event;
 mod program;

@@ -5,7 +5,7 @@
 //! finding while a repair fails. The daemon's loop wakes only if there is something to report.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod protections;
 mod source_selection;

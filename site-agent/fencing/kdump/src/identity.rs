@@ -65,6 +65,7 @@ impl CrashKernelIdentity {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::process::Command;
 

@@ -15,7 +15,7 @@
 //!
 //! For operators: docs/how-to/crash-dumps.md.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 use std::fmt;

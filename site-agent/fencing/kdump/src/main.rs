@@ -1,7 +1,7 @@
 //! `tierce-dump` has two jobs. In the normal kernel, it gives the crash kernel a signing key. In
 //! the crash kernel, it announces the crash to the other nodes.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod announce;
 mod arm;

@@ -17,7 +17,7 @@
 //! For operators: docs/how-to/sbd.md. Why it is safe:
 //! docs/decisions/0037-sbd-answers-in-free-octets.md.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 #![forbid(unsafe_code)]
 
 pub mod admin;

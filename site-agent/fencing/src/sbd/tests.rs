@@ -1,5 +1,7 @@
 //! Tests of diskless SBD fencing. `tests/sbd` covers shared disks.
 
+#![expect(clippy::disallowed_methods, reason = "only tests")]
+
 use std::assert_matches;
 use std::time::{Duration, Instant};
 

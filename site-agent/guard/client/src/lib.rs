@@ -14,7 +14,7 @@
 //!
 //! This is a separate crate so that the guard depends on no runtime and no logger.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod connection;
 mod kernel;

@@ -14,7 +14,7 @@
 //!
 //! All instants are durations on this process's `CLOCK_BOOTTIME`.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod bpf;
 mod bytecode;

@@ -90,6 +90,7 @@ fn pidfd_getfd(process: &OwnedFd, target_fd: RawFd) -> nix::Result<OwnedFd> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::io::Read as _;
     use std::net::TcpListener;

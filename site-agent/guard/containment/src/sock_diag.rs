@@ -304,6 +304,7 @@ fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "only tests")]
 mod tests {
     use std::net::{Shutdown, TcpListener, TcpStream};
 

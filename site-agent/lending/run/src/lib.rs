@@ -19,7 +19,7 @@
 //! | `tether` | ends a container with its keeper |
 //! | `log` | messages that never block the lease |
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod child;
 mod client;

@@ -1,6 +1,6 @@
 //! The binary of `tierce run`; everything is in the library.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 use std::process::ExitCode;
 

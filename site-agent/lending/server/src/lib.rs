@@ -10,7 +10,7 @@
 //! | `identity` | the API's certificate, and the digests of tokens |
 
 #![forbid(unsafe_code)]
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![warn(clippy::disallowed_methods)]
 
 mod identity;
 mod routes;

@@ -19,10 +19,10 @@ const BREADTH_FIRST: SearchOptions = SearchOptions {
 };
 const DEPTH_FIRST: SearchOptions = SearchOptions { order: SearchOrder::Depth, ..BREADTH_FIRST };
 
-/// The next test covers five more scopes.
+/// The next test covers two more scopes.
 #[test]
 fn quick_scopes_have_no_violations() {
-    for name in ["old-views", "lending", "ledger-snapshot"] {
+    for name in ["lapse", "pause", "restart-on-ledger", "old-views", "lending", "ledger-snapshot"] {
         let scope = AnyModelScope::find_by_name(name).expect("known scope");
         let report = scope.run_model_check(None, BREADTH_FIRST);
         println!("{}", report.format_summary());
@@ -32,9 +32,19 @@ fn quick_scopes_have_no_violations() {
 
 #[test]
 fn state_counts_do_not_depend_on_search_order() {
-    // The search merges states with equal digests. If merged states had different successors, the
-    // counts would depend on which state was visited first.
-    for name in ["lapse", "restart", "pause", "restart-on-ledger", "ledger-elections"] {
+    assert_search_orders_agree(&["restart", "ledger-elections"]);
+}
+
+#[test]
+#[ignore = "takes minutes: tests/run long more-simulations"]
+fn state_counts_of_larger_scopes_do_not_depend_on_search_order() {
+    assert_search_orders_agree(&["lapse", "pause", "restart-on-ledger"]);
+}
+
+/// The search merges states with equal digests. If merged states had different successors, the
+/// counts would depend on which state was visited first.
+fn assert_search_orders_agree(scope_names: &[&str]) {
+    for name in scope_names {
         let scope = AnyModelScope::find_by_name(name).expect("known scope");
         let state_counts = [BREADTH_FIRST, DEPTH_FIRST].map(|options| {
             let report = scope.run_model_check(None, options);

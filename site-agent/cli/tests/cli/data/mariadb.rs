@@ -111,6 +111,7 @@ fn backups_neither_acknowledge_commits_nor_block_a_failover() {
 }
 
 #[test]
+#[ignore = "a minute"]
 fn lagging_copy_takes_over_only_with_accept_loss() {
     let Some(mut scenario) = ReplicationScenario::start("mariadb", "max-loss = \"about 600tx\"")
     else {

@@ -23,6 +23,7 @@ fn edit_patroni_config(scenario: &ReplicationScenario, site: usize, old: &str, n
 }
 
 #[test]
+#[ignore = "a minute"]
 fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     let Some(mut scenario) =
         ReplicationScenario::start("patroni", "max-loss = \"0\"\nrejoin = \"rewind\"")

@@ -1,5 +1,6 @@
 //! Differential tests: for the same arguments, these commands and Pacemaker's must produce the same
 //! output, exit code and CIB.
+#![expect(clippy::disallowed_methods, reason = "only tests")]
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;

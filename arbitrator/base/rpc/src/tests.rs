@@ -1,5 +1,7 @@
 //! Tests of both clients against a real server, including each limit.
 
+#![expect(clippy::disallowed_methods, reason = "only tests")]
+
 use std::assert_matches;
 use std::io::Write as _;
 use std::ops::ControlFlow;

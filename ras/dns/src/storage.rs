@@ -25,6 +25,8 @@ use crate::update::{PreparedUpdate, ZoneUpdater};
 
 /// The default of BIND's `notify-delay`.
 pub const NOTIFY_DELAY: Duration = Duration::from_secs(5);
+/// An earlier update can delay the test's notification, and the zone transfer takes time too.
+pub const ZONE_TRANSFER_TIMEOUT: Duration = NOTIFY_DELAY.saturating_add(Duration::from_secs(3));
 const PRIMARY_READ_TIMEOUT: Duration = Duration::from_secs(2);
 const SECONDARY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -5,9 +5,11 @@
 //! but changes only the fence record's nonce. If the agent runs, the command also reports the
 //! holder's failed updates, and `test` compares the fence record with the ledger.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -16,15 +18,16 @@ use tierce_api::control::{StatusView, TicketState};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
-    CheckResult, DnsEndpoint, DnsError, DnsTerm, ServedRecords, Settings, Severity,
-    StorageTestOutcome, format_client_delay, preflight_with_term_check, query_primary,
-    query_served_records, test_storage,
+    CheckResult, DnsEndpoint, DnsError, DnsTerm, Primary, ServedRecords, Settings, Severity,
+    StorageTestOutcome, ZONE_TRANSFER_TIMEOUT, find_lagging_secondary, format_client_delay,
+    preflight_with_term_check, query_primary, query_served_records, test_storage,
 };
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_ticket::ids::Term;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::CliContext;
+use crate::client::ProgressLine;
 use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
@@ -109,6 +112,7 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
         let names: Vec<_> = names.into_iter().flat_map(TicketDnsName::split_by_primary).collect();
         let applied = status.as_ref().map(|status| status.applied_index);
         let is_foreign = |term: DnsTerm| applied.is_some_and(|at| Term(term.0).index().0 > at);
+        let mut tested_zones = BTreeSet::new();
         return run_preflight_checks(ctx, &names, |name| {
             let deadline = Instant::now() + timeout;
             let mut results =
@@ -124,7 +128,18 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
                 let test = test_storage(&name.settings, Instant::now() + timeout);
                 let failed_update =
                     failed_updates.iter().find(|f| f.ticket.as_ref() == Some(&name.ticket));
-                results.push(judge_storage_test(runtime.block_on(test), failed_update.copied()));
+                let outcome = runtime.block_on(test);
+                let is_stored = outcome == Ok(StorageTestOutcome::Stored);
+                results.push(judge_storage_test(outcome, failed_update.copied()));
+                let Settings { primary, zone, verify_servers, .. } = &name.settings;
+                // Each further name of a zone would wait for the primary's next notification.
+                if is_stored
+                    && matches!(primary, Primary::Server(_))
+                    && !verify_servers.is_empty()
+                    && tested_zones.insert((zone.clone(), verify_servers.clone()))
+                {
+                    results.extend(runtime.block_on(check_zone_transfer(&name.settings)));
+                }
             }
             results
         });
@@ -160,6 +175,27 @@ fn judge_storage_test(
             result(Severity::Error, &diagnosis.cause, diagnosis.remedy.unwrap_or_default().into())
         }
     }
+}
+
+/// Returns a failed check if a secondary does not get the nonce of the storage test. It has the
+/// right addresses for now, but would keep them after a takeover.
+async fn check_zone_transfer(settings: &Settings) -> Option<CheckResult> {
+    let (mut progress, now) = (ProgressLine::default(), Instant::now());
+    let mut search = pin!(find_lagging_secondary(settings, now + ZONE_TRANSFER_TIMEOUT));
+    let lagging = if let Ok(lagging) = timeout_at(now + Duration::from_secs(1), &mut search).await {
+        lagging
+    } else {
+        progress.update(&format!("waiting for the secondaries of {}", settings.zone));
+        search.await
+    };
+    progress.clear();
+    lagging.map(|server| CheckResult {
+        check_name: "transfer",
+        severity: Severity::Error,
+        message: format!("the name server {server} has not received a test update"),
+        effect: "its clients would not follow a takeover".to_owned(),
+        remedy: "check its serial, its zone transfer and its views".to_owned(),
+    })
 }
 
 /// Returns a failed check if the fence record refuses the ticket's current holder.
@@ -268,7 +304,7 @@ impl TicketDnsName {
 fn run_preflight_checks(
     ctx: &CliContext,
     names: &[TicketDnsName],
-    run_checks: impl Fn(&TicketDnsName) -> Vec<CheckResult>,
+    run_checks: impl FnMut(&TicketDnsName) -> Vec<CheckResult>,
 ) -> Result<Exit, Failure> {
     let results: Vec<Vec<CheckResult>> = names.iter().map(run_checks).collect();
     if ctx.out.is_machine_readable() {

@@ -196,7 +196,8 @@ impl PreflightAssessment {
     /// Returns one assessment per peer that is down, or a single summary if none is.
     pub(crate) fn from_peer_states(report: &ExportReport) -> Vec<Self> {
         let down: Vec<_> = report.peers.iter().filter(|peer| !peer.is_up).collect();
-        let remedy = "check why the session does not come up (address, AS, password, port)";
+        let remedy = "compare both ends' address and password, and BGP's AS and port, or OSPF's \
+                      area and timers";
         if report.count_peers_up() == 0 && down.is_empty() {
             let message = "there are no neighbours for the address family";
             return vec![Self::bad(

@@ -8,8 +8,8 @@ use tierce_api::control::Reply;
 use tierce_api::finding::Cause;
 use tierce_config::DnsConfig;
 use tierce_dns::{
-    DnsError, NOTIFY_DELAY, StorageTestOutcome, find_lagging_secondary, may_have_secondaries,
-    test_storage,
+    DnsError, NOTIFY_DELAY, StorageTestOutcome, ZONE_TRANSFER_TIMEOUT, find_lagging_secondary,
+    may_have_secondaries, test_storage,
 };
 use tierce_remedy::{Diagnose as _, Tierce, remedy};
 use tierce_sys::task::run_blocking;
@@ -24,8 +24,6 @@ use crate::endpoint_report::may_change_names;
 use crate::snapshot::EligibilityScope;
 
 const STORAGE_TEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// An earlier update can delay the test's notification, and the zone transfer takes time too.
-const ZONE_TRANSFER_TIMEOUT: Duration = NOTIFY_DELAY.saturating_add(Duration::from_secs(3));
 
 enum StorageVerdict {
     Stored {

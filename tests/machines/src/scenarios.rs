@@ -12,6 +12,9 @@ use crate::page::RunnableDocPage;
 const LSB_SCENARIO: &str = "tutorial-lsb";
 /// These scenarios are slow, so they run only if named on the command line.
 const OPT_IN_SCENARIOS: &[&str] = &[
+    "samba",
+    "ansible",
+    "patroni-nodes",
     "kinds-faults",
     "store",
     "kinds-clusters",

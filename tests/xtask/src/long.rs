@@ -50,7 +50,13 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     parts::RUSTDOC_CHECK,
     parts::CLIPPY,
     long_job_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
-        parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.long_run_seed.to_string()])
+        let seed = cx.settings.long_run_seed.to_string();
+        let args = ["day", "--seed", &seed, "single", "stack", "nodes", "database"];
+        parts::run_machine_tests(cx, &args)
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("slow-pages", "follows the slowest how-to pages", |cx| {
+        parts::run_machine_tests(cx, &["pages", "samba", "ansible", "patroni-nodes"])
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root(
@@ -354,7 +360,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         let options = "--profile simulations --run-ignored all";
         let mut tests = nextest::prebuilt_tests_command(cx, options);
         tests.args(["-E", "test(random_faults_preserve_total_order) or test(search_order)"]);
-        nextest::run_and_record_results(cx, tests.env("RING_SEEDS", "100..1100"), &[])
+        nextest::run_and_record_results(cx, tests.env("RING_SEEDS", "150..1150"), &[])
     })
     .with_prerequisites(&[&BUILD_TESTS]),
     long_job("model-small", "explores all small scopes completely", |cx| {

@@ -13,7 +13,7 @@ use crate::sim::{MS, SimConfig, Simulation};
 use tierce_ring::{GroupName, Input, NodeId, VoteRules};
 use tierce_tests::random::Random;
 
-const DEFAULT_SEEDS: std::ops::Range<u64> = 0..100;
+const DEFAULT_SEEDS: std::ops::Range<u64> = 0..150;
 
 fn random_config(seed: u64) -> SimConfig {
     let mut rng = Random::new(seed ^ 0xabcd);

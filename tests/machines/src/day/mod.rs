@@ -17,7 +17,7 @@ use anyhow::{Context as _, Result, ensure};
 use tierce_tests::random::Random;
 
 use self::events::{BootLock, OPERATIONAL_EVENTS, OperationalEvent};
-use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup, OPT_IN_SETUP, STORE_SETUPS};
+use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup, OPT_IN_SETUPS, STORE_SETUPS};
 use self::witness::ClusterWitness;
 use crate::find_by_name;
 use crate::machine::{InitSystem, script_path};
@@ -30,7 +30,7 @@ const RANDOM_EVENT_COUNT: usize = 25;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Names of set-ups. The default is all but two-nodes.
+    /// Names of set-ups. The default is all but stack and two-nodes.
     setups: Vec<String>,
     /// Plays a DBA's events. Name some of the set-ups database, patroni, mariadb and valkey.
     #[arg(long, requires = "setups")]
@@ -57,7 +57,7 @@ impl Options {
         Ok(select_named_or_all(self.available_setups(), &self.setups, |s| s.name)?
             .iter()
             .map(|s| s.name)
-            .filter(|name| *name != OPT_IN_SETUP || !self.setups.is_empty())
+            .filter(|name| !OPT_IN_SETUPS.contains(name) || !self.setups.is_empty())
             .collect())
     }
 

@@ -87,8 +87,8 @@ pub(super) const STORE_SETUPS: &[ClusterSetup] = &[
     },
 ];
 
-/// This set-up runs only if it is named.
-pub(super) const OPT_IN_SETUP: &str = "two-nodes";
+/// These set-ups run only if they are named.
+pub(super) const OPT_IN_SETUPS: &[&str] = &["stack", "two-nodes"];
 
 pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
     ClusterSetup {

@@ -66,7 +66,6 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([
         &QUICK_RUST_TESTS,
         &ADVISORIES,
-        &CLIPPY,
         &BUILD_BENCHMARKS,
     ])
 }

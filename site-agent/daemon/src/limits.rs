@@ -174,6 +174,9 @@ pub const PROMOTION_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the
 /// last writes. Must be less than `SHUTDOWN_RELEASE_GRACE`.
 pub const LAST_WRITES_REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node's promotion waits this long for the old primary's agent to report after its stop (D4).
+/// It is half of the default start timeout of `ocf:tierce:primary`.
+pub const DEMOTION_REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Another node has this long to replace a stuck primary, before the ticket leaves the site.
 pub const STUCK_PRIMARY_SITE_GRACE: Duration = Duration::from_secs(15);
 /// A node's copies count as unknown when its agent has sent no request for this long, and for

@@ -340,8 +340,12 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
     assert!(!succeeded && output.contains("the primary of db runs on this node"), "{output}");
     fs::write(&file, original).unwrap();
 
+    // The old primary cannot start again, so its final position must come from its files.
+    let preload = "alter system set shared_preload_libraries = missing";
+    scenario.run_store_script(0, &["run", preload]).unwrap();
     scenario.run_tierce_checked(2, &format!("nodes standby {}", BmcCluster::node_name(0)));
     scenario.wait_for_acked_writes(&[1]);
+    scenario.0.run_shell(0, "sed -i /^shared_preload/d /run/data/pg/postgresql.auto.conf").unwrap();
     scenario.wait_for_copy_states([Standby, Primary, Standby, Standby]);
     let history = scenario.run_tierce_checked(2, "tickets history db");
     assert!(history.contains("may lose about 16MiB"), "{history}");

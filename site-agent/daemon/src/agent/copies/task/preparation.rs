@@ -5,6 +5,7 @@ use tierce_ticket::ids::MemberName;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{CopySnapshot, CopyTask};
+use crate::agent::copies::host::CopyHost;
 use crate::agent::copies::shutdown;
 use crate::copy_facts::is_standby_report_stale;
 use crate::data::driver::DataDriver;
@@ -23,9 +24,13 @@ impl CopyTask {
         snapshot: &CopySnapshot,
     ) -> Option<()> {
         let data = &snapshot.facts.data;
+        // The ledger does not know of a move between nodes, so each stop at a node may be one.
+        let may_hand_over = snapshot.facts.is_moving
+            || shutdown::has_begun()
+            || matches!(self.host, CopyHost::Node(_));
         // A demotion can still add to the log after the shutdown, so it must have ended.
         let is_due = snapshot.phase == RunPhase::Stopped
-            && (snapshot.facts.is_moving || shutdown::has_begun())
+            && may_hand_over
             && data.was_promoted_last(&self.local_copy)
             && !data.primary_demoted
             && !data.primary_stuck

@@ -11,8 +11,9 @@ use super::CopyTask;
 use crate::data::driver::{DataDriver, PromotionPermit};
 use crate::data::{CopyError, DriverError};
 use crate::limits::{
-    COPY_FAST_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, LAST_WRITES_REPLICATION_TIMEOUT,
-    LONG_DRIVER_ACTION_TIMEOUT, MAX_COPY_COMMIT_RETRIES, SUCCESSOR_CATCH_UP_TIMEOUT,
+    COPY_FAST_POLL_INTERVAL, DEMOTION_REPORT_TIMEOUT, DRIVER_ACTION_TIMEOUT,
+    LAST_WRITES_REPLICATION_TIMEOUT, LONG_DRIVER_ACTION_TIMEOUT, MAX_COPY_COMMIT_RETRIES,
+    SUCCESSOR_CATCH_UP_TIMEOUT,
 };
 
 struct PreparedPromotion {
@@ -44,7 +45,7 @@ impl CopyTask {
     /// Makes a move between two nodes of this site lossless (D4). If the previous primary's node is
     /// still up, waits a bounded time until this copy has reached that primary's final position.
     async fn catch_up_with_previous_primary(&mut self, driver: &DataDriver) -> Option<()> {
-        let started_at = Instant::now();
+        let (started_at, mut demoted_at) = (Instant::now(), None);
         loop {
             let snapshot = self.read_copy_snapshot().await?;
             let data = &snapshot.facts.data;
@@ -52,15 +53,19 @@ impl CopyTask {
             let node = last
                 .node()
                 .filter(|_| last.site() == self.local_copy.site() && *last != self.local_copy)?;
-            let is_reporting = data.copies.get(last)?.report.role != CopyRole::Unknown;
-            let limit = if data.primary_demoted {
-                SUCCESSOR_CATCH_UP_TIMEOUT
-            } else {
-                LAST_WRITES_REPLICATION_TIMEOUT
+            let role = data.copies.get(last)?.report.role;
+            let deadline = match role {
+                CopyRole::Unknown => return None,
+                _ if data.primary_demoted => {
+                    *demoted_at.get_or_insert_with(Instant::now) + SUCCESSOR_CATCH_UP_TIMEOUT
+                }
+                // Only its first report after the stop tells a planned move from a failure.
+                CopyRole::Primary if !data.primary_stuck => started_at + DEMOTION_REPORT_TIMEOUT,
+                _ => started_at + LAST_WRITES_REPLICATION_TIMEOUT,
             };
             let should_wait =
-                !data.has_final_writes_of_primary(&self.local_copy) && started_at.elapsed() < limit;
-            (should_wait && is_reporting && self.host.is_node_up(node).await).then_some(())?;
+                !data.has_final_writes_of_primary(&self.local_copy) && Instant::now() < deadline;
+            (should_wait && self.host.is_node_up(node).await).then_some(())?;
             let (observation, _) = self.observe_store(driver).await;
             match self.query_manager(&snapshot, &observation, |manager, context| {
                 manager.standby_report_step(context)

@@ -66,7 +66,7 @@ pub use propagation::{
 pub use route53::https::load_root_certs;
 pub use settings::{NameServer, Primary, Settings, canonical_name};
 pub use storage::{
-    NOTIFY_DELAY, StorageTestOutcome, ZONE_TRANSFER_TIMEOUT, find_lagging_secondary,
-    may_have_secondaries, test_storage,
+    LaggingSecondary, NOTIFY_DELAY, StorageTestOutcome, ZONE_TRANSFER_TIMEOUT,
+    find_lagging_secondary, may_have_secondaries, test_storage,
 };
 pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

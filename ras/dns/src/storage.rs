@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hickory_proto::rr::RecordType;
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
 use tokio::time::{Instant, sleep};
 
 use crate::error::{DnsEndpoint, DnsError};
@@ -92,12 +93,27 @@ pub async fn test_storage(
     }
 }
 
+/// A secondary that has the right addresses for now, but does not receive the primary's updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LaggingSecondary(pub SocketAddr);
+
+impl Diagnose for LaggingSecondary {
+    fn diagnose(&self) -> Diagnosis {
+        Diagnosis::new(format!("the name server {} has not received a test update", self.0))
+            .with_effect("its clients would keep the old addresses")
+            .with_remedy(remedy!("check its serial, its zone transfer and its views"))
+    }
+}
+
 /// Waits until the servers in `verify_servers` have the primary's fence record. Call it after
 /// [`test_storage`]. Returns one that still lacks it at `deadline`, and so would not follow a move.
 ///
 /// A server does not count if it is silent or has other addresses, because a move cannot harm its
 /// clients.
-pub async fn find_lagging_secondary(settings: &Settings, deadline: Instant) -> Option<SocketAddr> {
+pub async fn find_lagging_secondary(
+    settings: &Settings,
+    deadline: Instant,
+) -> Option<LaggingSecondary> {
     let mut lagging = settings.verify_servers.clone();
     let mut update = PreparedUpdate::new(settings.clone()).ok()?;
     let mut primary: Option<ServedRecords> = None;
@@ -119,7 +135,7 @@ pub async fn find_lagging_secondary(settings: &Settings, deadline: Instant) -> O
         }
         sleep(SECONDARY_POLL_INTERVAL).await;
     }
-    primary.and(lagging.first().copied())
+    primary.and(lagging.first().copied()).map(LaggingSecondary)
 }
 
 /// Returns false only at Route 53, or if the zone has one name server and `settings` name no other.

@@ -5,7 +5,7 @@
 //! but changes only the fence record's nonce. If the agent runs, the command also reports the
 //! holder's failed updates, and `test` compares the fence record with the ledger.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,12 @@ use tierce_api::control::{StatusView, TicketState};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
-    CheckResult, DnsEndpoint, DnsError, DnsTerm, Primary, ServedRecords, Settings, Severity,
-    StorageTestOutcome, ZONE_TRANSFER_TIMEOUT, find_lagging_secondary, format_client_delay,
-    preflight_with_term_check, query_primary, query_served_records, test_storage,
+    CheckResult, DnsEndpoint, DnsError, DnsTerm, LaggingSecondary, Primary, ServedRecords,
+    Settings, Severity, StorageTestOutcome, ZONE_TRANSFER_TIMEOUT, find_lagging_secondary,
+    format_client_delay, preflight_with_term_check, query_primary, query_served_records,
+    test_storage,
 };
-use tierce_remedy::{Diagnose, Tierce, remedy};
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_ticket::ids::Term;
 use tokio::time::{Instant, timeout_at};
 
@@ -112,7 +113,7 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
         let names: Vec<_> = names.into_iter().flat_map(TicketDnsName::split_by_primary).collect();
         let applied = status.as_ref().map(|status| status.applied_index);
         let is_foreign = |term: DnsTerm| applied.is_some_and(|at| Term(term.0).index().0 > at);
-        let mut tested_zones = BTreeSet::new();
+        let mut lagging_by_zone = BTreeMap::new();
         return run_preflight_checks(ctx, &names, |name| {
             let deadline = Instant::now() + timeout;
             let mut results =
@@ -132,13 +133,14 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
                 let is_stored = outcome == Ok(StorageTestOutcome::Stored);
                 results.push(judge_storage_test(outcome, failed_update.copied()));
                 let Settings { primary, zone, verify_servers, .. } = &name.settings;
-                // Each further name of a zone would wait for the primary's next notification.
-                if is_stored
-                    && matches!(primary, Primary::Server(_))
-                    && !verify_servers.is_empty()
-                    && tested_zones.insert((zone.clone(), verify_servers.clone()))
+                if is_stored && matches!(primary, Primary::Server(_)) && !verify_servers.is_empty()
                 {
-                    results.extend(runtime.block_on(check_zone_transfer(&name.settings)));
+                    // Each further name of a zone would wait for the primary's next notification.
+                    let lagging = lagging_by_zone
+                        .entry((zone.clone(), verify_servers.clone()))
+                        .or_insert_with(|| runtime.block_on(check_zone_transfer(&name.settings)));
+                    results
+                        .extend(lagging.map(|server| failed_check("transfer", server.diagnose())));
                 }
             }
             results
@@ -177,9 +179,18 @@ fn judge_storage_test(
     }
 }
 
-/// Returns a failed check if a secondary does not get the nonce of the storage test. It has the
-/// right addresses for now, but would keep them after a takeover.
-async fn check_zone_transfer(settings: &Settings) -> Option<CheckResult> {
+fn failed_check(check_name: &'static str, diagnosis: Diagnosis) -> CheckResult {
+    CheckResult {
+        check_name,
+        severity: Severity::Error,
+        message: diagnosis.cause,
+        effect: diagnosis.effect.unwrap_or_default(),
+        remedy: diagnosis.remedy.unwrap_or_default().into(),
+    }
+}
+
+/// Runs [`find_lagging_secondary`], and shows its progress if it takes long.
+async fn check_zone_transfer(settings: &Settings) -> Option<LaggingSecondary> {
     let (mut progress, now) = (ProgressLine::default(), Instant::now());
     let mut search = pin!(find_lagging_secondary(settings, now + ZONE_TRANSFER_TIMEOUT));
     let lagging = if let Ok(lagging) = timeout_at(now + Duration::from_secs(1), &mut search).await {
@@ -189,13 +200,7 @@ async fn check_zone_transfer(settings: &Settings) -> Option<CheckResult> {
         search.await
     };
     progress.clear();
-    lagging.map(|server| CheckResult {
-        check_name: "transfer",
-        severity: Severity::Error,
-        message: format!("the name server {server} has not received a test update"),
-        effect: "its clients would not follow a takeover".to_owned(),
-        remedy: "check its serial, its zone transfer and its views".to_owned(),
-    })
+    lagging
 }
 
 /// Returns a failed check if the fence record refuses the ticket's current holder.
@@ -215,14 +220,7 @@ async fn find_blocking_fence(
     }
     let record = tierce_dns::fence_record_name(&name.settings.name).ok()?.to_string();
     let error = DnsError::Superseded { record, term: fence.term, site: fence.site };
-    let diagnosis = error.diagnose_for_holder(&name.ticket);
-    Some(CheckResult {
-        check_name: "owner",
-        severity: Severity::Error,
-        message: diagnosis.cause,
-        effect: diagnosis.effect.unwrap_or_default(),
-        remedy: diagnosis.remedy.unwrap_or_default().into(),
-    })
+    Some(failed_check("owner", error.diagnose_for_holder(&name.ticket)))
 }
 
 /// Returns `None` unless the agent of `config` runs and has a majority.
@@ -350,7 +348,7 @@ fn format_preflight(name: &TicketDnsName, results: &[CheckResult], colour: bool)
     let mut out = match error {
         None => format!("{subject}: {primary} permits updates of this name\n\n"),
         Some(f) => format!(
-            "{subject}: a switch can NOT write this name: {}\n\n",
+            "{subject}: this name would NOT follow a switch: {}\n\n",
             escape_controls(&f.message)
         ),
     };

@@ -5,8 +5,8 @@ use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use tierce_dns::{
-    DnsError, DnsTerm, PreparedUpdate, Severity, find_lagging_secondary, preflight, test_storage,
-    verify_propagation,
+    DnsError, DnsTerm, LaggingSecondary, PreparedUpdate, Severity, find_lagging_secondary,
+    preflight, test_storage, verify_propagation,
 };
 use tokio::time::Instant;
 
@@ -87,7 +87,7 @@ async fn secondary_lags_after_a_storage_test_only_if_its_transfer_is_broken() {
         secondary.transfer_zone_anew().await;
         test_storage(&settings, test_deadline()).await.unwrap();
         let deadline = if options.sends_notify { test_deadline() } else { Instant::now() };
-        let expected = (!options.sends_notify).then_some(secondary.addr);
+        let expected = (!options.sends_notify).then_some(LaggingSecondary(secondary.addr));
         assert_eq!(find_lagging_secondary(&settings, deadline).await, expected);
     }
 }

@@ -137,7 +137,7 @@ fn unwritable_name_reports_cause_and_exit_code() {
     };
     let run = test_with_key(&wrong_key);
     assert_eq!(run.exit_code, 1, "{run:#?}");
-    assert!(run.stdout.contains("can NOT write") && run.stdout.contains("BADSIG"), "{run:#?}");
+    assert!(run.stdout.contains("would NOT follow") && run.stdout.contains("BADSIG"), "{run:#?}");
     assert!(run.stdout.contains("compare the key's secret"), "{run:#?}");
     test_with_key(&write_key_file(&fixture.dir.path().join("open"), TSIG_KEY_FILE_TEXT, 0o644))
         .assert_failure(78);
@@ -177,7 +177,7 @@ fn route53_name_is_tested_and_times_include_propagation() {
         assert!(run.stdout.contains(" 65 s") && run.stdout.contains("browsers 120 s"), "{run:#?}");
     }
     aws.write_credentials("READER", "secret");
-    assert!(test().stdout.contains("can NOT write this name: Route 53 refused with AccessDenied"));
+    assert!(test().stdout.contains("NOT follow a switch: Route 53 refused with AccessDenied"));
     std::fs::write(&file, new + "server = '127.0.0.1:53'\n").unwrap();
     assert!(check().stdout.contains("either `server` or `route53`"));
 }

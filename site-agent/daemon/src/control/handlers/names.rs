@@ -1,15 +1,14 @@
 //! Proves before a planned move that the name servers still store and pass on updates.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tierce_api::control::Reply;
 use tierce_api::finding::Cause;
 use tierce_config::DnsConfig;
 use tierce_dns::{
-    DnsError, NOTIFY_DELAY, StorageTestOutcome, ZONE_TRANSFER_TIMEOUT, find_lagging_secondary,
-    may_have_secondaries, test_storage,
+    DnsError, LaggingSecondary, NOTIFY_DELAY, StorageTestOutcome, ZONE_TRANSFER_TIMEOUT,
+    find_lagging_secondary, may_have_secondaries, test_storage,
 };
 use tierce_remedy::{Diagnose as _, Tierce, remedy};
 use tierce_sys::task::run_blocking;
@@ -30,7 +29,7 @@ enum StorageVerdict {
         /// The time from which the zone's secondaries would follow a change at once.
         notify_at: Option<Instant>,
     },
-    LaggingSecondary(SocketAddr),
+    LaggingSecondary(LaggingSecondary),
     ServerFailure(DnsError),
     /// The cause may be this site's link or key, which says nothing about the target's update.
     Unknown,
@@ -55,7 +54,7 @@ async fn test_primary(
         }
         Ok(StorageTestOutcome::Stored) => {
             match find_lagging_secondary(&settings, Instant::now() + ZONE_TRANSFER_TIMEOUT).await {
-                Some(server) => StorageVerdict::LaggingSecondary(server),
+                Some(secondary) => StorageVerdict::LaggingSecondary(secondary),
                 None => StorageVerdict::Stored { notify_at: Some(Instant::now() + NOTIFY_DELAY) },
             }
         }
@@ -103,10 +102,10 @@ impl RequestContext<'_> {
                     StorageVerdict::ServerFailure(error) if have_all_failed => {
                         return refuse(error.diagnose().cause, "repair the name server");
                     }
-                    StorageVerdict::LaggingSecondary(server) => {
-                        let cause =
-                            format!("the name server {server} has not received a test update");
-                        return refuse(cause, "check its serial, its zone transfer and its views");
+                    StorageVerdict::LaggingSecondary(secondary) => {
+                        let diagnosis = secondary.diagnose();
+                        let repair = diagnosis.remedy.unwrap_or_default().to_string();
+                        return refuse(diagnosis.cause, &repair);
                     }
                     StorageVerdict::Stored { notify_at } => {
                         latest_notify_at = latest_notify_at.max(notify_at);

@@ -100,6 +100,8 @@ fn site_restarts_without_resolver_and_reports_it() {
         rig.kill_daemon(0);
         wait_for("the end of the lease", TIMEOUT, || !rig.witness(0, "web").is_running());
         rig.start_daemon(0).unwrap();
+        // The old server can still answer for a moment after its witness has stopped.
+        wait_for("a new lease", TIMEOUT, || rig.witness(0, "web").is_running());
         assert_served(&rig, &lan, 0);
     }
     let has_finding =

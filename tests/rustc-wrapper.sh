@@ -10,7 +10,8 @@
 
 case ${CARGO_PKG_NAME:-} in
 # These tests compute for longer than they compile.
-tierce-cib | tierce-coordinator | tierce-model | tierce-ring | tierce-scheduler | tierce-sim) ;;
+tierce-cib | tierce-coordinator | tierce-model | tierce-ring) ;;
+tierce-sbd | tierce-scheduler | tierce-sim) ;;
 *) set -- "$@" -C opt-level=0 -C debug-assertions=off ;;
 esac
 exec clippy-driver "$@" -D warnings

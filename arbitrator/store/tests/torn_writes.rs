@@ -188,6 +188,7 @@ fn flipped_byte_in_segment_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn segment_truncated_at_any_byte_is_refused() {
     let mut fixture = build_fixture(&[300, 1200, 0]);
     let size = fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE).len();

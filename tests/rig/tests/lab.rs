@@ -102,6 +102,7 @@ fn lab_survives_move_cut_and_power_off_and_cleans_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drill_passes_and_reports_timing_of_each_layer() {
     if !has_prerequisites() {
         return;
@@ -216,6 +217,7 @@ fn sites_with_two_uplinks_answer_lost_uplinks_and_lost_site() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sites_without_ipv4_answer_lost_uplink_and_lost_site() {
     assert_lost_uplink_and_lost_site_are_answered_in_time("ipv6-only", &["paris:eth1"]);
 }

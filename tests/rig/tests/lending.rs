@@ -268,6 +268,7 @@ fn borrowers_and_a_flood_move_no_ticket(count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flood_of_connections_stops_no_borrower() {
     borrowers_and_a_flood_move_no_ticket(20);
 }

@@ -49,6 +49,7 @@ const STEADY_SOAK_COMMAND: &str = "tierce-bench steady --check --only soak --min
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     parts::RUSTDOC_CHECK,
     parts::CLIPPY,
+    parts::PACKAGING_TESTS,
     long_job_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
         let seed = cx.settings.long_run_seed.to_string();
         let args = ["day", "--seed", &seed, "single", "stack", "nodes", "database"];
@@ -56,7 +57,17 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("slow-pages", "follows the slowest how-to pages", |cx| {
-        parts::run_machine_tests(cx, &["pages", "samba", "ansible", "patroni-nodes"])
+        let args = [
+            "pages",
+            "samba",
+            "ansible",
+            "patroni-nodes",
+            "mariadb",
+            "sbd",
+            "run",
+            "evacuate-nodes",
+        ];
+        parts::run_machine_tests(cx, &args)
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root(
@@ -194,6 +205,11 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
             nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
         },
     ),
+    long_rust_test_job("slow-tests", "runs slow tests of sites, views and the store", |cx| {
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+        let filter = "test(/^(cluster::(sites|two_nodes)|dashboards|torn_writes)::/)";
+        nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
+    }),
     long_rust_test_job("twenty-years", "plays twenty years on shifted clocks", |cx| {
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
         tests.env("TIERCE_SEED", cx.settings.long_run_seed.to_string());

@@ -40,7 +40,7 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
             Lane::Foreground,
             &[
                 &BUILD_DEB,
-                &PACKAGE_TESTS,
+                &DEBIAN_PACKAGE_TESTS,
                 &SHELL_LIBRARY_TESTS,
                 &DEMO,
                 &HOWTO_TESTS,
@@ -51,7 +51,7 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
         // These lanes need little processor time, and end about when the first machines boot.
         (Lane::Background, &[&FAULT_INJECTION]),
         (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS, &FENCE_DEVICE_TESTS]),
-        (Lane::Idle, &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &PROTOCOL_SIMULATION, &LINTIAN]),
+        (Lane::Idle, &[&BUILD_TESTS, &VIRTUAL_TIME_TESTS, &PROTOCOL_SIMULATION]),
     ],
     // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk
     // writes can stall it for longer.
@@ -159,17 +159,18 @@ const FENCE_DEVICE_TESTS: Part =
     })
     .with_prerequisites(PROGRAM_PREREQUISITES)
     .requiring_root();
-const PACKAGE_TESTS: Part =
-    Part::new("deploy", "tests the packages and the container", run_package_tests)
-        .with_prerequisites(&[&BUILD_DEB])
-        .requiring_root();
-const LINTIAN: Part = Part::new("lintian", "lints the Debian packages", |cx| {
-    with_deb_paths(cx, |[deb, lab, arbitrator]| {
-        let compat = run_packaging_script(cx, &mut parse_command("deploy/package compat"))?;
-        let mut lintian = parse_command("lintian --allow-root --fail-on error,warning");
-        cx.run(lintian.args([deb, lab, arbitrator, &compat]))
+const DEBIAN_PACKAGE_TESTS: Part = Part::new("deploy", "tests the Debian packages", |cx| {
+    with_deb_paths(cx, |[deb, lab, arbitrator, _, _, symbols]| {
+        cx.run(parse_command("tests/deploy/package.sh").args([deb, lab, arbitrator, symbols]))
     })
 })
+.with_prerequisites(&[&BUILD_DEB])
+.requiring_root();
+pub(crate) const PACKAGING_TESTS: Part = Part::new(
+    "packaging",
+    "runs lintian, and tests the RPM and the container",
+    run_packaging_tests,
+)
 .with_prerequisites(&[&BUILD_DEB])
 .requiring_root();
 const DEMO: Part = Part::new("demo", "runs the demo from the release build", |cx| {
@@ -271,10 +272,15 @@ pub(crate) fn run_machine_tests_with_image(
     })
 }
 
-fn run_package_tests(cx: &PartContext<'_>) -> Result<()> {
-    with_deb_paths(cx, |[deb, lab, arbitrator, _, _, symbols]| {
+fn run_packaging_tests(cx: &PartContext<'_>) -> Result<()> {
+    with_deb_paths(cx, |[deb, lab, arbitrator]| {
         let results = [
-            cx.run(parse_command("tests/deploy/package.sh").args([deb, lab, arbitrator, symbols])),
+            run_packaging_script(cx, &mut parse_command("deploy/package compat")).and_then(
+                |compat| {
+                    let mut lintian = parse_command("lintian --allow-root --fail-on error,warning");
+                    cx.run(lintian.args([deb, lab, arbitrator, &compat]))
+                },
+            ),
             run_packaging_script(cx, &mut parse_command("deploy/package rpm"))
                 .and_then(|rpm| cx.run(parse_command("tests/deploy/rpm.sh").args(rpm.lines()))),
             run_packaging_script(cx, &mut parse_command("deploy/image")).and_then(|image| {

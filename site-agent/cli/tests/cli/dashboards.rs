@@ -298,6 +298,7 @@ pub(super) fn sample_history(tickets: usize) -> Vec<DecisionView> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousand_tickets_paint_fast_and_overlap_is_prominent() {
     if !has_programs(&["chromedriver"]) {
         return;

@@ -30,7 +30,7 @@ const RANDOM_EVENT_COUNT: usize = 25;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Names of set-ups. The default is all but stack and two-nodes.
+    /// Names of set-ups. The default is single and database.
     setups: Vec<String>,
     /// Plays a DBA's events. Name some of the set-ups database, patroni, mariadb and valkey.
     #[arg(long, requires = "setups")]

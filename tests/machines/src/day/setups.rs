@@ -88,7 +88,7 @@ pub(super) const STORE_SETUPS: &[ClusterSetup] = &[
 ];
 
 /// These set-ups run only if they are named.
-pub(super) const OPT_IN_SETUPS: &[&str] = &["stack", "two-nodes"];
+pub(super) const OPT_IN_SETUPS: &[&str] = &["stack", "nodes", "two-nodes"];
 
 pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
     ClusterSetup {

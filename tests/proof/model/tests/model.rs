@@ -30,21 +30,12 @@ fn quick_scopes_have_no_violations() {
     }
 }
 
-#[test]
-fn state_counts_do_not_depend_on_search_order() {
-    assert_search_orders_agree(&["restart", "ledger-elections"]);
-}
-
-#[test]
-#[ignore = "takes minutes: tests/run long more-simulations"]
-fn state_counts_of_larger_scopes_do_not_depend_on_search_order() {
-    assert_search_orders_agree(&["lapse", "pause", "restart-on-ledger"]);
-}
-
 /// The search merges states with equal digests. If merged states had different successors, the
 /// counts would depend on which state was visited first.
-fn assert_search_orders_agree(scope_names: &[&str]) {
-    for name in scope_names {
+#[test]
+#[ignore = "takes minutes: tests/run long more-simulations"]
+fn state_counts_do_not_depend_on_search_order() {
+    for name in ["restart", "ledger-elections", "lapse", "pause", "restart-on-ledger"] {
         let scope = AnyModelScope::find_by_name(name).expect("known scope");
         let state_counts = [BREADTH_FIRST, DEPTH_FIRST].map(|options| {
             let report = scope.run_model_check(None, options);

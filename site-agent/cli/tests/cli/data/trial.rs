@@ -262,6 +262,7 @@ fn trial_sees_data_and_is_isolated_from_production() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn aborted_trial_cleans_up_and_yields_to_failover() {
     let Some(mut scenario) = start_scenario() else { return };
     let trial = scenario.start_hanging_trial();

@@ -97,6 +97,7 @@ fn with_ticket_held<T>(samba: &SambaCluster, clone: &str, test: impl FnOnce() ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn running_but_unhealthy_samba_is_reported() {
     if !has_root_and_programs(REQUIRED_PROGRAMS) {
         return;

@@ -224,6 +224,7 @@ fn partitioned_site_is_fenced_when_ticket_requires_proof() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_upgrade_does_not_move_ticket() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;

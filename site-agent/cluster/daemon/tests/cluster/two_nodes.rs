@@ -107,6 +107,7 @@ fn two_node_cut_spares_the_serving_node_and_a_lone_node_starts_after_confirm_off
 }
 
 #[test]
+#[ignore = "slow"]
 fn tie_stops_fencing_after_the_configured_number_of_attempts() {
     if !has_prerequisites(&[]) {
         return;

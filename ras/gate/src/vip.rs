@@ -198,6 +198,11 @@ pub struct VipManager {
     route_store: RouteStore,
 }
 
+/// Rounds up, so that an address never expires before its lease. `u32::MAX` would mean for ever.
+fn lifetime_in_seconds(lifetime: Duration) -> u32 {
+    lifetime.as_millis().div_ceil(1000).clamp(1, u128::from(u32::MAX - 1)) as u32
+}
+
 impl VipManager {
     /// Opens the sockets in advance, so that a failover does not have to.
     ///
@@ -350,8 +355,7 @@ impl VipManager {
         if address.is_ipv4() && prefix_len < 32 && !link.promotes_secondaries {
             self.promote_secondaries(link).map_err(errno_mapper("keep the other addresses"))?;
         }
-        let lifetime_secs =
-            lifetime.as_millis().div_ceil(1000).clamp(1, u128::from(u32::MAX - 1)) as u32;
+        let lifetime_secs = lifetime_in_seconds(lifetime);
         self.send_address_request(
             RTM_NEWADDR,
             NLM_F_CREATE | NLM_F_REPLACE,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
-use super::{RTM_DELADDR, RTM_NEWADDR, VipError, VipManager, errno_mapper};
+use super::{RTM_DELADDR, RTM_NEWADDR, VipError, VipManager, errno_mapper, lifetime_in_seconds};
 use crate::netlink::{NLM_F_CREATE, NLM_F_REPLACE};
 
 fn host_prefix_len(address: IpAddr) -> u8 {
@@ -33,7 +33,7 @@ impl VipManager {
             return self.add_address(link, address, prefix_len, lifetime).map(drop);
         }
         self.address_listing = None;
-        let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX - 1).max(1);
+        let seconds = lifetime_in_seconds(lifetime);
         let (flags, form) = (NLM_F_CREATE | NLM_F_REPLACE, (prefix_len, libc::RT_SCOPE_HOST));
         self.send_address_request(RTM_NEWADDR, flags, link, address, form, Some(seconds))
             .map_err(errno_mapper("set the address"))

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use tierce_api::control::CopyFacts;
-use tierce_ticket::data::{CopyRole, DataOp, Maintenance, ReplicationState};
+use tierce_ticket::data::{
+    CopyReport, CopyRole, DataOp, Maintenance, ReplicationState, StoreHealth,
+};
 use tierce_ticket::entry::{EntryPayload, Op};
 use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{CopyName, LogIndex, MemberName, TicketId};
@@ -63,6 +65,13 @@ pub(crate) fn is_standby_report_stale(
         record.report.role == CopyRole::Standby
             && record.revision.wrapping_sub(before.copy_revision(copy)) < 2
     })
+}
+
+/// Returns true if the copy's agent runs, but its store has not told its role (O1). The report that
+/// replaces a silent agent's has the default health.
+pub(crate) fn is_store_unresponsive(report: &CopyReport) -> bool {
+    report.role == CopyRole::Unknown
+        && matches!(report.health, StoreHealth::Busy | StoreHealth::Unknown)
 }
 
 fn copy_facts_for_ticket(

@@ -266,6 +266,25 @@ fn stuck_primary_moves_to_a_sibling_and_then_to_another_site() {
 }
 
 #[test]
+#[ignore = "half a minute"]
+fn lagging_sibling_replaces_a_stopped_primary_that_cannot_start() {
+    if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = 'about 64MiB'");
+    scenario.start_primary_at_paris(Empty, [Standby; 3]);
+    let cut = "nft 'add table inet x; add chain inet x i { type filter hook input priority 0; };\
+               add rule inet x i tcp dport 5432 reject with tcp reset'";
+    scenario.0.run_shell(0, cut).unwrap();
+    scenario.wait_for_acked_writes(&[0]);
+    let stop = "echo shared_preload_libraries = missing >>/run/data/pg/postgresql.auto.conf
+                kill -INT $(head -1 /run/data/pg/postmaster.pid)";
+    scenario.0.run_shell(0, stop).unwrap();
+    let successor = scenario.wait_for_acked_writes(&NODES_WITH_DATA_COPY[1..]);
+    assert_eq!(successor, 1, "{}", scenario.collect_diagnostics());
+}
+
+#[test]
 fn primary_fails_over_within_site_first_without_loss() {
     if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;

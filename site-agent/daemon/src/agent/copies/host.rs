@@ -37,6 +37,12 @@ pub(super) struct CopySnapshot {
     pub(super) phase: RunPhase,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NodeStopReason {
+    Planned,
+    Failure,
+}
+
 impl CopyHost {
     pub(super) fn config(&self) -> Arc<Config> {
         match self {
@@ -124,6 +130,14 @@ impl CopyHost {
             DRIVER_ACTION_TIMEOUT,
         )
         .await
+    }
+
+    /// Says why the cluster has last stopped the primary on this node. Returns `None` at a
+    /// single-machine site.
+    pub(super) fn node_stop_reason(&self, ticket: &TicketName) -> Option<NodeStopReason> {
+        let Self::Node(node) = self else { return None };
+        let has_failed = PrimaryStateFiles::new(&node.node_socket, ticket.as_str()).has_failed();
+        Some(if has_failed { NodeStopReason::Failure } else { NodeStopReason::Planned })
     }
 
     /// Tells a node's monitor of the primary what the last poll has found.

@@ -34,6 +34,7 @@ pub(super) use shutdown::spawn_shutdown_preparations;
 use super::config_sync::all_site_configs_match;
 use super::start_failure::try_hand_over;
 use crate::backend::AgentRole;
+use crate::copy_facts::is_store_unresponsive;
 use crate::data::driver::CopyTasks;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, NODE_HEARTBEAT_TIMEOUT,
@@ -181,7 +182,9 @@ async fn mark_lost_node_copies_unknown(
         {
             for (name, copy) in data.copies.iter().filter(|(name, _)| name.is_at_site(local_site)) {
                 let is_silent = name.node().is_some_and(|node| silent.contains(node));
-                if is_silent && copy.report.role != CopyRole::Unknown {
+                let is_outdated =
+                    copy.report.role != CopyRole::Unknown || is_store_unresponsive(&copy.report);
+                if is_silent && is_outdated {
                     let report = CopyReport { session, ..CopyReport::default() };
                     let op = DataOp::Report {
                         copy: name.clone(),

@@ -107,6 +107,8 @@ pub(crate) struct PrimaryStateFiles {
     agent_unresponsive_timer: FileTimer,
     /// Runs while the store's own cluster seems to be electing another copy.
     election_timer: FileTimer,
+    /// Runs once the monitor has found the server down, which makes the next stop unplanned.
+    failure_timer: FileTimer,
     /// Locked during a demotion, and during a start of the store.
     pub(crate) lock_path: PathBuf,
 }
@@ -127,9 +129,13 @@ impl FileTimer {
         }
     }
 
+    fn is_running(&self) -> bool {
+        self.0.exists()
+    }
+
     fn reset(&self) {
         // Even the removal of a missing file waits for a frozen disk.
-        if self.0.exists() {
+        if self.is_running() {
             let _ = std::fs::remove_file(&self.0);
         }
     }
@@ -146,6 +152,7 @@ impl PrimaryStateFiles {
             promotion_path: per_boot_file("primary"),
             agent_unresponsive_timer: FileTimer(per_boot_file("unanswered")),
             election_timer: FileTimer(per_boot_file("election")),
+            failure_timer: FileTimer(per_boot_file("failure")),
             lock_path: file("lock".to_owned()),
         }
     }
@@ -155,11 +162,17 @@ impl PrimaryStateFiles {
         self.promotion_path.exists()
     }
 
+    /// Stays true after the demotion, until the next promotion.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure_timer.is_running()
+    }
+
     /// A valid stamp replaces the monitor, so this also resets the monitor's timers.
     pub(crate) fn stamp(&self, driver: &DataDriver, is_primary: bool) {
         let Some(key) = &driver.registry_key else { return };
         if is_primary {
             self.election_timer.reset();
+            self.failure_timer.reset();
             self.agent_unresponsive_timer.reset();
         }
         PrimaryStamp::new(&key.owner, &key.ticket).update(is_primary);
@@ -272,6 +285,7 @@ async fn check_primary_or_electing(
     match observation.map(|observation| (observation.role, observation.elected)) {
         Ok((CopyRole::Primary, _)) => {
             files.election_timer.reset();
+            files.failure_timer.reset();
             promotion.driver.rearm_egress_rule(time_limit).await;
             Ok(true)
         }
@@ -282,7 +296,13 @@ async fn check_primary_or_electing(
         {
             Ok(true)
         }
-        other => Ok(other.map(|_| false)?),
+        other => {
+            // A frozen disk must not delay the result, so only a server that is down leaves a mark.
+            if matches!(other, Ok((CopyRole::Stopped | CopyRole::Starting, _))) {
+                files.failure_timer.elapsed_or_start();
+            }
+            Ok(other.map(|_| false)?)
+        }
     }
 }
 
@@ -323,6 +343,7 @@ async fn start_primary(
     }
     let (promotion, _permit) = call_agent(socket, Promote(ticket.to_owned())).await?;
     files.election_timer.reset();
+    files.failure_timer.reset();
     let write_error = |error| PrimaryError::File(files.promotion_path.clone(), error);
     let text = serde_json::to_vec(&promotion).map_err(|e| write_error(e.into()))?;
     let written = AtomicWrite::durable().write(&files.promotion_path, &text);

@@ -5,9 +5,9 @@ use tierce_ticket::ids::MemberName;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{CopySnapshot, CopyTask};
-use crate::agent::copies::host::CopyHost;
+use crate::agent::copies::host::NodeStopReason;
 use crate::agent::copies::shutdown;
-use crate::copy_facts::is_standby_report_stale;
+use crate::copy_facts::{is_standby_report_stale, is_store_unresponsive};
 use crate::data::driver::DataDriver;
 use crate::limits::{
     COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MOVE_PREPARATION_TIMEOUT,
@@ -24,19 +24,27 @@ impl CopyTask {
         snapshot: &CopySnapshot,
     ) -> Option<()> {
         let data = &snapshot.facts.data;
-        // The ledger does not know of a move between nodes, so each stop at a node may be one.
-        let may_hand_over = snapshot.facts.is_moving
-            || shutdown::has_begun()
-            || matches!(self.host, CopyHost::Node(_));
+        let last_report = &data.copies.get(&self.local_copy)?.report;
         // A demotion can still add to the log after the shutdown, so it must have ended.
         let is_due = snapshot.phase == RunPhase::Stopped
-            && may_hand_over
             && data.was_promoted_last(&self.local_copy)
             && !data.primary_demoted
             && !data.primary_stuck
-            && data.copies.get(&self.local_copy)?.report.primary.is_some();
+            && (last_report.primary.is_some() || is_store_unresponsive(last_report));
         is_due.then_some(())?;
-        let observation = driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await?;
+        let stop_reason = self.host.node_stop_reason(&self.ticket);
+        let is_planned = snapshot.facts.is_moving
+            || shutdown::has_begun()
+            || stop_reason == Some(NodeStopReason::Planned);
+        let observation = if is_planned {
+            driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await?
+        } else {
+            // The next node waits for a report. A final position would forbid any loss, although
+            // this server may never start again to send the rest of its log.
+            stop_reason?;
+            let observation = driver.observe_store(DRIVER_ACTION_TIMEOUT).await.ok();
+            observation.filter(|observation| observation.role == CopyRole::Stopped)?
+        };
         let snapshot = self.read_copy_snapshot().await?;
         let report = self.query_manager(&snapshot, &observation, |manager, context| {
             manager.standby_report_step(context)

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::CopyTask;
+use crate::copy_facts::is_store_unresponsive;
 use crate::data::driver::{DataDriver, PromotionPermit};
 use crate::data::{CopyError, DriverError};
 use crate::limits::{
@@ -53,14 +54,17 @@ impl CopyTask {
             let node = last
                 .node()
                 .filter(|_| last.site() == self.local_copy.site() && *last != self.local_copy)?;
-            let role = data.copies.get(last)?.report.role;
-            let deadline = match role {
+            let report = &data.copies.get(last)?.report;
+            // Only its first report after the stop tells a planned move from a failure.
+            let is_report_pending = !data.primary_demoted
+                && !data.primary_stuck
+                && (report.role == CopyRole::Primary || is_store_unresponsive(report));
+            let deadline = match report.role {
+                _ if is_report_pending => started_at + DEMOTION_REPORT_TIMEOUT,
                 CopyRole::Unknown => return None,
                 _ if data.primary_demoted => {
                     *demoted_at.get_or_insert_with(Instant::now) + SUCCESSOR_CATCH_UP_TIMEOUT
                 }
-                // Only its first report after the stop tells a planned move from a failure.
-                CopyRole::Primary if !data.primary_stuck => started_at + DEMOTION_REPORT_TIMEOUT,
                 _ => started_at + LAST_WRITES_REPLICATION_TIMEOUT,
             };
             let should_wait =

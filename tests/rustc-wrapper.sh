@@ -10,8 +10,7 @@
 
 case ${CARGO_PKG_NAME:-} in
 # These tests compute for longer than they compile.
-tierce-cib | tierce-coordinator | tierce-model | tierce-ring) ;;
-tierce-sbd | tierce-scheduler | tierce-sim) ;;
+tierce-coordinator | tierce-model | tierce-ring | tierce-sbd | tierce-scheduler | tierce-sim) ;;
 *) set -- "$@" -C opt-level=0 -C debug-assertions=off ;;
 esac
 exec clippy-driver "$@" -D warnings

@@ -205,9 +205,9 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
             nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
         },
     ),
-    long_rust_test_job("slow-tests", "runs slow tests of sites, views and the store", |cx| {
+    long_rust_test_job("slow-tests", "runs the remaining slow Rust tests", |cx| {
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-        let filter = "test(/^(cluster::(sites|two_nodes)|dashboards|torn_writes)::/)";
+        let filter = "test(/^(cluster::(sites|two_nodes)|dashboards|oracle|torn_writes)::/)";
         nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
     }),
     long_rust_test_job("twenty-years", "plays twenty years on shifted clocks", |cx| {
@@ -347,7 +347,13 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         cx.run(cx.release_binary_command(STEADY_SOAK_COMMAND).arg(seed.to_string()))
     }),
     long_job_requiring_root("devices-all", "runs each fence agent against each fault", |cx| {
-        cx.run_release_binaries(&["tierce-devices"])
+        cx.run_release_binaries(&[
+            "tierce-devices",
+            "tierce-devices history",
+            // Record one device for each kind of listener that the recorder has.
+            "tierce-devices record apc-aos2 apc-masterswitch hp-ilo2 ipmi koukaam-netio redfish \
+             vmware-vcenter",
+        ])
     }),
     long_job_requiring_root("devices-random", "runs fence agents against random faults", |cx| {
         run_with_seed(cx, "tierce-devices random --count 1000 --from")

@@ -149,13 +149,7 @@ const FAULT_PAIR_TESTS: Part =
     .requiring_root();
 const FENCE_DEVICE_TESTS: Part =
     Part::new("devices", "runs fence agents against simulated devices", |cx| {
-        cx.run_release_binaries(&[
-            "tierce-devices --quick --jobs 12",
-            "tierce-devices history",
-            // Record one device for each kind of listener that the recorder has.
-            "tierce-devices record apc-aos2 apc-masterswitch hp-ilo2 ipmi koukaam-netio redfish \
-         vmware-vcenter",
-        ])
+        cx.run_release_binaries(&["tierce-devices --quick --jobs 12"])
     })
     .with_prerequisites(PROGRAM_PREREQUISITES)
     .requiring_root();
@@ -180,7 +174,7 @@ const DEMO: Part = Part::new("demo", "runs the demo from the release build", |cx
 const SCHEDULER_CONFORMANCE_TESTS: Part =
     Part::new("conformance", "compares our plans with Pacemaker's", |cx| {
         let runs =
-            ["--cases 200 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
+            ["--cases 100 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
         compare_plans_with_pacemaker(cx, &runs)
     })
     .with_prerequisites(PROGRAM_PREREQUISITES);

@@ -26,6 +26,7 @@ fn canonical_configuration(doc: &Document) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn upgrade_of_mutated_documents_matches_cibadmin() {
     if !has_programs(&["cibadmin"]) {
         return;

@@ -114,7 +114,8 @@ const MACHINE_TESTS_TIME_LIMIT: Duration = Duration::from_mins(20);
 
 pub(crate) const HOWTO_TESTS: Part =
     Part::new("pages", "follows the how-to pages on systemd machines", |cx| {
-        run_machine_tests(cx, &["pages"])
+        // With four jobs on two slow cores, systemd needs longer for a reload than a stop may take.
+        run_machine_tests(cx, &["--jobs", "3", "pages"])
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES)
     .with_time_limit(MACHINE_TESTS_TIME_LIMIT)

@@ -272,7 +272,7 @@ impl RunnerTask {
     pub(super) async fn run(mut self) {
         // Free the ticket configurations after use, because each ticket keeps its own settings.
         let tickets = std::mem::take(&mut self.options.config.tickets);
-        self.load_ticket_settings(&tickets);
+        self.load_ticket_settings(&tickets, Some(self.startup_grace_deadline));
         drop(tickets);
         self.stop_removed_resources().await;
         loop {
@@ -399,7 +399,8 @@ impl RunnerTask {
                 }
                 RunnerRequest::Reconfigure(tickets, timing) => {
                     self.set_timing(now, timing);
-                    self.load_ticket_settings(&tickets);
+                    let grace = self.startup_grace_deadline;
+                    self.load_ticket_settings(&tickets, (now < grace).then_some(grace));
                     self.publish_all_runs();
                     self.update_reported_readiness();
                 }

@@ -169,7 +169,7 @@ impl RunnerTask {
         if !self.index_by_name.contains_key(ticket) {
             let mut settings = TicketSettings::empty(ticket);
             settings.plan.stop_budget = stop_budget;
-            self.add_ticket(now, settings);
+            self.add_ticket(now, settings, Some(self.startup_grace_deadline));
         }
         let entry = &mut self.tickets[self.index_by_name[ticket]];
         let plan = ResourceRunPlan {
@@ -189,7 +189,7 @@ impl RunnerTask {
         entry.state_machine = TicketStateMachine::new(
             entry.settings.plan.clone(),
             now,
-            self.startup_grace_deadline.max(now),
+            Some(self.startup_grace_deadline),
         );
         // Restore the configured settings once everything has stopped.
         entry.pending_settings = Some(entry.configured_settings.clone());

@@ -19,7 +19,12 @@ use super::settings::TicketSettings;
 impl RunnerTask {
     /// New tickets are added and probed at once. Existing tickets get their new settings after
     /// their resources have stopped, unless only their endpoints change. Handlers apply at once.
-    pub(super) fn load_ticket_settings(&mut self, tickets: &[TicketConfig]) {
+    /// `adopt_until` applies to the new tickets, as in [`TicketStateMachine::new`].
+    pub(super) fn load_ticket_settings(
+        &mut self,
+        tickets: &[TicketConfig],
+        adopt_until: Option<HolderTime>,
+    ) {
         // A data driver looks its ticket up, to find the sites with a copy.
         self.options.config.tickets =
             tickets.iter().filter(|t| t.data.is_some()).cloned().collect();
@@ -40,7 +45,7 @@ impl RunnerTask {
                     self.tickets[index].pending_settings = (!is_unchanged).then_some(settings);
                     self.tickets_with_pending_effects.insert(index);
                 }
-                None => self.add_ticket(now, settings),
+                None => self.add_ticket(now, settings, adopt_until),
             }
         }
         for index in 0..self.tickets.len() {
@@ -84,16 +89,20 @@ impl RunnerTask {
         hasher.finish()
     }
 
-    pub(super) fn add_ticket(&mut self, now: HolderTime, mut settings: TicketSettings) {
+    pub(super) fn add_ticket(
+        &mut self,
+        now: HolderTime,
+        mut settings: TicketSettings,
+        adopt_until: Option<HolderTime>,
+    ) {
         let configured = settings.clone();
         let start_blocker = self.endpoints.prepare_for_ticket(&settings);
         settings.plan.start_refusal_reason =
             settings.plan.start_refusal_reason.take().or(start_blocker);
         self.are_reconciler_units_stale = true;
         let index = self.tickets.len();
-        let grace = self.startup_grace_deadline.max(now);
         self.tickets.push(ManagedTicket {
-            state_machine: TicketStateMachine::new(settings.plan.clone(), now, grace),
+            state_machine: TicketStateMachine::new(settings.plan.clone(), now, adopt_until),
             readiness_checks: ReadinessChecks::new(&settings.readiness_handlers, now),
             action_cancel_senders: settings.components.iter().map(|_| None).collect(),
             pending_settings: None,

@@ -185,9 +185,10 @@ pub enum LifecycleEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum RunGoal {
     /// After an agent restart, running resources are left alone until `adopt_until`, so that a
-    /// `Run` can adopt them. With `is_held_elsewhere`, they stop as soon as the probes have ended.
+    /// `Run` can adopt them. Without that time, or with `is_held_elsewhere`, they stop as soon as
+    /// the probes have ended.
     Unknown {
-        adopt_until: HolderTime,
+        adopt_until: Option<HolderTime>,
         is_held_elsewhere: bool,
     },
     Up,
@@ -259,8 +260,9 @@ pub struct TicketStateMachine {
 
 impl TicketStateMachine {
     /// Probes all resources. Those found running are stopped at `adopt_until`, unless a command
-    /// arrives first.
-    pub fn new(plan: TicketRunPlan, now: HolderTime, adopt_until: HolderTime) -> Self {
+    /// arrives first. A stop at that time also covers those whose probe has not ended. `None` is
+    /// for a ticket that no earlier agent can have run: its stop follows the probes.
+    pub fn new(plan: TicketRunPlan, now: HolderTime, adopt_until: Option<HolderTime>) -> Self {
         let resources = plan.resources.iter().map(|_| TrackedResource::default()).collect();
         let endpoint =
             if plan.has_endpoints { EndpointState::Unknown } else { EndpointState::Closed };
@@ -382,7 +384,7 @@ impl TicketStateMachine {
         let retries =
             self.resources.iter().filter(|p| p.in_flight.is_none()).filter_map(|p| p.stop_retry_at);
         match &self.goal {
-            RunGoal::Unknown { adopt_until, .. } => Some(*adopt_until),
+            RunGoal::Unknown { adopt_until, .. } => *adopt_until,
             RunGoal::Up if self.start_error.is_some() => None,
             RunGoal::Up => {
                 let due = |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_monitor_at(plan);
@@ -534,6 +536,7 @@ impl TicketStateMachine {
             action,
             operation_id,
             relies_on_lease_renewal: needs_renewal,
+            is_part_of_start: self.goal == RunGoal::Up,
             is_cancelled: false,
         });
         if action == Action::Start || action.is_stop_or_drain() {

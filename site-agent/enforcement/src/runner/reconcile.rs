@@ -26,19 +26,20 @@ impl TicketStateMachine {
     fn reconcile_before_first_command(
         &mut self,
         now: HolderTime,
-        adopt_until: HolderTime,
+        adopt_until: Option<HolderTime>,
         is_held_elsewhere: bool,
     ) {
         self.probe_unknown_resources(now);
         let is_stopped =
             |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
         // A stop would cancel the other probes, and spend its budget on stopped resources.
+        let have_probes_ended = self.resources.iter().all(|p| p.in_flight.is_none());
         let has_stray = is_held_elsewhere
-            && self.resources.iter().all(|p| p.in_flight.is_none())
+            && have_probes_ended
             && self.resources.iter().any(|p| {
                 matches!(p.state, ResourceRunState::Running | ResourceRunState::PartiallyRunning)
             });
-        if now >= adopt_until || has_stray {
+        if adopt_until.map_or(have_probes_ended, |at| now >= at) || has_stray {
             self.begin_urgent_stop(now, now, false);
             self.reconcile(now);
         } else if self.endpoint_state == EndpointState::Closed

@@ -114,6 +114,8 @@ pub(crate) struct InFlightAction {
     /// Set if the action's timeout may outlast the current lease. Such an action is cancelled if
     /// the lease expires.
     pub(crate) relies_on_lease_renewal: bool,
+    /// The action began while the ticket was meant to run.
+    pub(crate) is_part_of_start: bool,
     pub(crate) is_cancelled: bool,
 }
 

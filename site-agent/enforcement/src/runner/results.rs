@@ -2,6 +2,7 @@
 
 use tierce_ticket::time::HolderTime;
 
+use super::resource::InFlightAction;
 use super::{
     Action, EndpointState, LifecycleEvent, ResourceActionResult, ResourceRunState, RunGoal,
     TicketStateMachine, TrackedResource,
@@ -109,7 +110,7 @@ impl TicketStateMachine {
             (_, ResourceActionResult::Cancelled) => resource.state = ResourceRunState::Unknown,
         }
         if let Some((reason, is_fatal)) = failure {
-            self.handle_resource_failure(now, index, pending.action, &reason, is_fatal);
+            self.handle_resource_failure(now, index, &pending, &reason, is_fatal);
         }
         let may_be_running = !matches!(
             self.resources[index].state,
@@ -130,10 +131,11 @@ impl TicketStateMachine {
         &mut self,
         now: HolderTime,
         index: usize,
-        action: Action,
+        failed: &InFlightAction,
         reason: &str,
         is_fatal: bool,
     ) {
+        let action = failed.action;
         let plan = &self.plan.resources[index];
         let (name, max_restarts) = (plan.name.clone(), plan.max_restarts);
         let resource = &mut self.resources[index];
@@ -171,7 +173,9 @@ impl TicketStateMachine {
                     self.stop_error = Some(error);
                 }
             }
-            (RunGoal::Up, Action::Stop | Action::Drain) => {
+            // A stop from before the grant may have had only the stop budget. The start repeats it,
+            // with the resource's full timeout.
+            (RunGoal::Up, Action::Stop | Action::Drain) if failed.is_part_of_start => {
                 self.abandon_start(format!("{name} failed and does not stop: {reason}"));
             }
             (RunGoal::Up, Action::Probe | Action::Start | Action::Monitor) => {

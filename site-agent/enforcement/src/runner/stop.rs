@@ -73,7 +73,7 @@ impl TicketStateMachine {
     /// Returns `true` while a standby probes new resources, or stops ones that it found running.
     pub fn may_be_running_without_ticket(&self) -> bool {
         let RunGoal::Down { is_requested_by_agent: is_requested, .. } = self.goal else {
-            return false;
+            return matches!(self.goal, RunGoal::Unknown { adopt_until: None, .. });
         };
         if self.is_goal_reached {
             return self

@@ -1,5 +1,6 @@
 //! Scenario tests, and a fake node that checks the invariants after every step.
 
+mod added_ticket;
 mod planned_stop;
 mod random_schedules;
 
@@ -61,7 +62,7 @@ impl FakeNode {
     fn new(plan: TicketRunPlan) -> Self {
         let count = plan.resources.len();
         let mut node = Self {
-            machine: TicketStateMachine::new(plan, at_ms(0), at_ms(ADOPTION_GRACE_MS)),
+            machine: TicketStateMachine::new(plan, at_ms(0), Some(at_ms(ADOPTION_GRACE_MS))),
             now_ms: 0,
             running: vec![false; count],
             in_flight: vec![None; count],
@@ -289,7 +290,7 @@ fn running_resource_is_adopted_without_start() {
     node.machine = TicketStateMachine::new(
         plan_with_resources(&["a", "b"]),
         at_ms(0),
-        at_ms(ADOPTION_GRACE_MS),
+        Some(at_ms(ADOPTION_GRACE_MS)),
     );
     node.effect_log.clear();
     node.drain_effects();
@@ -301,8 +302,11 @@ fn running_resource_is_adopted_without_start() {
 fn unadopted_resource_is_stopped_after_grace_period() {
     let mut node = FakeNode::new(plan_with_resources(&["a"]));
     node.running = vec![true];
-    node.machine =
-        TicketStateMachine::new(plan_with_resources(&["a"]), at_ms(0), at_ms(ADOPTION_GRACE_MS));
+    node.machine = TicketStateMachine::new(
+        plan_with_resources(&["a"]),
+        at_ms(0),
+        Some(at_ms(ADOPTION_GRACE_MS)),
+    );
     node.effect_log.clear();
     node.drain_effects();
     node.advance_ms(ADOPTION_GRACE_MS - 1);
@@ -320,7 +324,7 @@ fn resource_of_a_ticket_held_elsewhere_is_stopped_without_grace_period() {
     for (is_running, expected) in [(true, "shut, stop a, withdraw, disarm 0"), (false, "")] {
         let mut node = FakeNode::new(plan_with_resources(&["a"]));
         node.running = vec![is_running];
-        let adopt_until = at_ms(ADOPTION_GRACE_MS);
+        let adopt_until = Some(at_ms(ADOPTION_GRACE_MS));
         node.machine = TicketStateMachine::new(plan_with_resources(&["a"]), at_ms(0), adopt_until);
         node.drain_effects();
         node.effect_log.clear();

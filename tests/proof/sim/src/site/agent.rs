@@ -75,7 +75,7 @@ impl Agent {
         };
         let grace = host.services_stop_at.unwrap_or(host.now + host.timing.promise).max(host.now);
         Self {
-            runner: TicketStateMachine::new(plan, holder_time(host.now), holder_time(grace)),
+            runner: TicketStateMachine::new(plan, holder_time(host.now), Some(holder_time(grace))),
             jobs: Vec::new(),
             guard_link: GuardLink::default(),
             held_term_and_phase: None,

@@ -107,8 +107,8 @@ pub(crate) struct PrimaryStateFiles {
     agent_unresponsive_timer: FileTimer,
     /// Runs while the store's own cluster seems to be electing another copy.
     election_timer: FileTimer,
-    /// Runs once the monitor has found the server down, which makes the next stop unplanned.
-    failure_timer: FileTimer,
+    /// Exists once the monitor has found the server down, which makes the next stop unplanned.
+    failure_marker: PathBuf,
     /// Locked during a demotion, and during a start of the store.
     pub(crate) lock_path: PathBuf,
 }
@@ -129,15 +129,15 @@ impl FileTimer {
         }
     }
 
-    fn is_running(&self) -> bool {
-        self.0.exists()
-    }
-
     fn reset(&self) {
-        // Even the removal of a missing file waits for a frozen disk.
-        if self.is_running() {
-            let _ = std::fs::remove_file(&self.0);
-        }
+        remove_if_present(&self.0);
+    }
+}
+
+fn remove_if_present(path: &Path) {
+    // Even the removal of a missing file waits for a frozen disk.
+    if path.exists() {
+        let _ = std::fs::remove_file(path);
     }
 }
 
@@ -152,7 +152,7 @@ impl PrimaryStateFiles {
             promotion_path: per_boot_file("primary"),
             agent_unresponsive_timer: FileTimer(per_boot_file("unanswered")),
             election_timer: FileTimer(per_boot_file("election")),
-            failure_timer: FileTimer(per_boot_file("failure")),
+            failure_marker: per_boot_file("failure"),
             lock_path: file("lock".to_owned()),
         }
     }
@@ -164,7 +164,7 @@ impl PrimaryStateFiles {
 
     /// Stays true after the demotion, until the next promotion.
     pub(crate) fn has_failed(&self) -> bool {
-        self.failure_timer.is_running()
+        self.failure_marker.exists()
     }
 
     /// A valid stamp replaces the monitor, so this also resets the monitor's timers.
@@ -172,7 +172,7 @@ impl PrimaryStateFiles {
         let Some(key) = &driver.registry_key else { return };
         if is_primary {
             self.election_timer.reset();
-            self.failure_timer.reset();
+            remove_if_present(&self.failure_marker);
             self.agent_unresponsive_timer.reset();
         }
         PrimaryStamp::new(&key.owner, &key.ticket).update(is_primary);
@@ -285,7 +285,7 @@ async fn check_primary_or_electing(
     match observation.map(|observation| (observation.role, observation.elected)) {
         Ok((CopyRole::Primary, _)) => {
             files.election_timer.reset();
-            files.failure_timer.reset();
+            remove_if_present(&files.failure_marker);
             promotion.driver.rearm_egress_rule(time_limit).await;
             Ok(true)
         }
@@ -298,8 +298,10 @@ async fn check_primary_or_electing(
         }
         other => {
             // A frozen disk must not delay the result, so only a server that is down leaves a mark.
-            if matches!(other, Ok((CopyRole::Stopped | CopyRole::Starting, _))) {
-                files.failure_timer.elapsed_or_start();
+            if matches!(other, Ok((CopyRole::Stopped | CopyRole::Starting, _)))
+                && !files.has_failed()
+            {
+                let _ = std::fs::write(&files.failure_marker, "");
             }
             Ok(other.map(|_| false)?)
         }
@@ -343,7 +345,7 @@ async fn start_primary(
     }
     let (promotion, _permit) = call_agent(socket, Promote(ticket.to_owned())).await?;
     files.election_timer.reset();
-    files.failure_timer.reset();
+    remove_if_present(&files.failure_marker);
     let write_error = |error| PrimaryError::File(files.promotion_path.clone(), error);
     let text = serde_json::to_vec(&promotion).map_err(|e| write_error(e.into()))?;
     let written = AtomicWrite::durable().write(&files.promotion_path, &text);

@@ -10,10 +10,18 @@ use crate::agent::copies::shutdown;
 use crate::copy_facts::{is_standby_report_stale, is_store_unresponsive};
 use crate::data::driver::DataDriver;
 use crate::limits::{
-    COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT, MOVE_PREPARATION_TIMEOUT,
-    PROMOTION_CHECK_TIMEOUT, SUCCESSOR_REPORT_TIMEOUT,
+    COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DEMOTION_REPORT_TIMEOUT, DRIVER_ACTION_TIMEOUT,
+    MOVE_PREPARATION_TIMEOUT, PROMOTION_CHECK_TIMEOUT, SUCCESSOR_REPORT_TIMEOUT,
 };
 use crate::runner::RunPhase;
+
+async fn wait_while_starting(driver: &DataDriver) {
+    while let Ok(observation) = driver.observe_store(DRIVER_ACTION_TIMEOUT).await
+        && observation.role == CopyRole::Starting
+    {
+        sleep(COPY_FAST_POLL_INTERVAL).await;
+    }
+}
 
 impl CopyTask {
     /// Lets the successor go ahead while the old primary starts again. If this fails, the started
@@ -37,7 +45,13 @@ impl CopyTask {
             || shutdown::has_begun()
             || stop_reason == Some(NodeStopReason::Planned);
         let observation = if is_planned {
-            driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await?
+            let observation = driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await;
+            if observation.is_none() && stop_reason == Some(NodeStopReason::Planned) {
+                // Patroni may have started the server already. A report of that start would end the
+                // next node's wait for the position.
+                let _ = timeout(DEMOTION_REPORT_TIMEOUT, wait_while_starting(driver)).await;
+            }
+            observation?
         } else {
             // The next node waits for a report. A final position would forbid any loss, although
             // this server may never start again to send the rest of its log.

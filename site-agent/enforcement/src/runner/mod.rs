@@ -261,7 +261,7 @@ pub struct TicketStateMachine {
 impl TicketStateMachine {
     /// Probes all resources. Those found running are stopped at `adopt_until`, unless a command
     /// arrives first. A stop at that time also covers those whose probe has not ended. `None` is
-    /// for a ticket that no earlier agent can have run: its stop follows the probes.
+    /// for a ticket that is added after that time: its stop follows the probes.
     pub fn new(plan: TicketRunPlan, now: HolderTime, adopt_until: Option<HolderTime>) -> Self {
         let resources = plan.resources.iter().map(|_| TrackedResource::default()).collect();
         let endpoint =

@@ -111,7 +111,7 @@ impl TicketStateMachine {
                 ResourceRunState::Failed => {
                     // A resource that failed under an earlier command must be stopped before it is
                     // started.
-                    self.resources[index].needs_restart = true;
+                    self.mark_for_restart_from(index);
                     return self.advance_resource_starts(now);
                 }
                 ResourceRunState::Stopped
@@ -121,6 +121,13 @@ impl TicketStateMachine {
         }
         // While the guard is not armed, open endpoints stay open, but closed ones are not opened.
         may_start || matches!(self.endpoint_state, EndpointState::Open { .. })
+    }
+
+    /// Later resources depend on this one, so they stop first.
+    pub(super) fn mark_for_restart_from(&mut self, index: usize) {
+        for resource in &mut self.resources[index..] {
+            resource.needs_restart |= resource.state != ResourceRunState::Stopped;
+        }
     }
 
     fn ensure_endpoints_open(&mut self, term: Term) -> bool {

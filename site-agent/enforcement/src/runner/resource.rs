@@ -114,7 +114,7 @@ pub(crate) struct InFlightAction {
     /// Set if the action's timeout may outlast the current lease. Such an action is cancelled if
     /// the lease expires.
     pub(crate) relies_on_lease_renewal: bool,
-    /// The action began while the ticket was meant to run.
+    /// The action began after the current grant, or after its last retry.
     pub(crate) is_part_of_start: bool,
     pub(crate) is_cancelled: bool,
 }
@@ -166,6 +166,9 @@ impl TrackedResource {
 
     /// Clears old failures, and forces a new probe if the last one is stale or has failed.
     pub(crate) fn reset_for_start(&mut self, now: HolderTime, max_probe_age: Duration) {
+        if let Some(action) = &mut self.in_flight {
+            action.is_part_of_start = false;
+        }
         self.restart_count = 0;
         self.last_failed_at = None;
         self.needs_restart = false;

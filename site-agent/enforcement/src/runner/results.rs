@@ -4,8 +4,8 @@ use tierce_ticket::time::HolderTime;
 
 use super::resource::InFlightAction;
 use super::{
-    Action, EndpointState, LifecycleEvent, ResourceActionResult, ResourceRunState, RunGoal,
-    TicketStateMachine, TrackedResource,
+    Action, EndpointState, LifecycleEvent, ResourceActionResult, ResourceKind, ResourceRunState,
+    RunGoal, TicketStateMachine, TrackedResource,
 };
 use crate::limits::{OVERDUE_STOP_RETRY_INTERVAL, STOP_RETRY_INTERVAL};
 use crate::mutants::{Bug, is_active};
@@ -137,7 +137,7 @@ impl TicketStateMachine {
     ) {
         let action = failed.action;
         let plan = &self.plan.resources[index];
-        let (name, max_restarts) = (plan.name.clone(), plan.max_restarts);
+        let (name, max_restarts, kind) = (plan.name.clone(), plan.max_restarts, plan.kind);
         let resource = &mut self.resources[index];
         resource.consecutive_failure_count += 1;
         let message = format!("{action} failed: {reason}");
@@ -174,8 +174,10 @@ impl TicketStateMachine {
                 }
             }
             // A stop from before the grant may have had only the stop budget. The start repeats it,
-            // with the resource's full timeout.
-            (RunGoal::Up, Action::Stop | Action::Drain) if failed.is_part_of_start => {
+            // with the resource's full timeout. A cluster would not get that timeout.
+            (RunGoal::Up, Action::Stop | Action::Drain)
+                if failed.is_part_of_start || kind == ResourceKind::SiteCluster =>
+            {
                 self.abandon_start(format!("{name} failed and does not stop: {reason}"));
             }
             (RunGoal::Up, Action::Probe | Action::Start | Action::Monitor) => {
@@ -185,10 +187,7 @@ impl TicketStateMachine {
                 if is_fatal || resource.restart_count > max_restarts {
                     self.abandon_start(format!("the {action} of {name} failed: {reason}"));
                 } else {
-                    // Later resources depend on this one, so stop them all first.
-                    for resource in &mut self.resources[index..] {
-                        resource.needs_restart |= resource.state != ResourceRunState::Stopped;
-                    }
+                    self.mark_for_restart_from(index);
                 }
             }
             _ => {}

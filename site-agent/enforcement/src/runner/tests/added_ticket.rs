@@ -43,3 +43,14 @@ fn start_repeats_a_failed_stop_from_before_the_grant_once() {
         assert_eq!(node.machine.phase(), expected);
     }
 }
+
+#[test]
+fn start_repeats_failed_stops_in_reverse_order() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
+    node.request_run(7);
+    node.scripted_results.extend([1, 0].map(|i| (i, Action::Stop, retryable_failure("busy"))));
+    node.request_stop(7);
+    node.effect_log.clear();
+    node.request_run(8);
+    assert_eq!(node.take_effect_log(), "arm 8, stop b, stop a, start a, start b, open 8");
+}

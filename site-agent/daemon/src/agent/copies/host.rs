@@ -39,6 +39,7 @@ pub(super) struct CopySnapshot {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NodeStopReason {
+    /// The monitor has not found the server down. That includes a stop for a lost lease.
     Planned,
     Failure,
 }

@@ -73,6 +73,7 @@ pub(super) async fn run(
         max_poll_interval: COPY_POLL_INTERVAL,
         last_elected_at: None,
         stopping_since: None,
+        final_position_due_since: None,
         commit_stall_timer: CommitStallTimer::default(),
         move_preparation: JoinSet::new(),
         is_refreshed_for_move: false,
@@ -126,6 +127,8 @@ struct CopyTask {
     max_poll_interval: Duration,
     last_elected_at: Option<Instant>,
     stopping_since: Option<Instant>,
+    /// Set from a planned stop of this node's primary until its next report.
+    final_position_due_since: Option<Instant>,
     commit_stall_timer: CommitStallTimer,
     /// Has at most one task.
     move_preparation: JoinSet<()>,
@@ -323,6 +326,7 @@ impl CopyTask {
             match step {
                 None if !failed && self.manager.driver_error.take().is_some() => {}
                 None => break,
+                Some(CopyStep::Commit(_)) if self.must_withhold_report(&observation) => break,
                 Some(step @ CopyStep::Commit(_)) => self.execute_step(driver, &step).await.ok()?,
                 Some(step) => {
                     attempted_steps.push(discriminant(&step));

@@ -1,6 +1,8 @@
 //! Keeps the slow parts of a planned move out of the time in which clients cannot write (O5).
 
-use tierce_ticket::data::{CopyRole, CopyStep, DataOp, ReplicationState};
+use tierce_ticket::data::{
+    CopyRole, CopyStep, DataOp, ReplicationState, StoreHealth, StoreObservation,
+};
 use tierce_ticket::ids::MemberName;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,17 +17,10 @@ use crate::limits::{
 };
 use crate::runner::RunPhase;
 
-async fn wait_while_starting(driver: &DataDriver) {
-    while let Ok(observation) = driver.observe_store(DRIVER_ACTION_TIMEOUT).await
-        && observation.role == CopyRole::Starting
-    {
-        sleep(COPY_FAST_POLL_INTERVAL).await;
-    }
-}
-
 impl CopyTask {
     /// Lets the successor go ahead while the old primary starts again. If this fails, the started
-    /// standby reports the same position (D4). In a reboot, systemd refuses that start.
+    /// standby reports the same position (D4). In a reboot, systemd refuses that start. After a
+    /// failure on a node, this reports only that the server has stopped.
     pub(super) async fn report_final_position(
         &mut self,
         driver: &DataDriver,
@@ -39,19 +34,17 @@ impl CopyTask {
             && !data.primary_demoted
             && !data.primary_stuck
             && (last_report.primary.is_some() || is_store_unresponsive(last_report));
+        let due_since = self.final_position_due_since.take();
         is_due.then_some(())?;
         let stop_reason = self.host.node_stop_reason(&self.ticket);
+        if stop_reason == Some(NodeStopReason::Planned) {
+            self.final_position_due_since = due_since.or_else(|| Some(Instant::now()));
+        }
         let is_planned = snapshot.facts.is_moving
             || shutdown::has_begun()
             || stop_reason == Some(NodeStopReason::Planned);
         let observation = if is_planned {
-            let observation = driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await;
-            if observation.is_none() && stop_reason == Some(NodeStopReason::Planned) {
-                // Patroni may have started the server already. A report of that start would end the
-                // next node's wait for the position.
-                let _ = timeout(DEMOTION_REPORT_TIMEOUT, wait_while_starting(driver)).await;
-            }
-            observation?
+            driver.observe_final_position(DRIVER_ACTION_TIMEOUT).await?
         } else {
             // The next node waits for a report. A final position would forbid any loss, although
             // this server may never start again to send the rest of its log.
@@ -64,6 +57,16 @@ impl CopyTask {
             manager.standby_report_step(context)
         })?;
         self.execute_step(driver, &report).await.ok()
+    }
+
+    /// Returns true if a report would end the next node's wait for a final position that this
+    /// server is about to have. Patroni or a crash recovery can hide the position until then.
+    pub(super) fn must_withhold_report(&self, observation: &StoreObservation) -> bool {
+        observation.role == CopyRole::Starting
+            && observation.health != StoreHealth::Stuck
+            && self
+                .final_position_due_since
+                .is_some_and(|at| at.elapsed() < DEMOTION_REPORT_TIMEOUT)
     }
 
     /// Has the next observation reach the ledger, so that a move does not rest on one from before

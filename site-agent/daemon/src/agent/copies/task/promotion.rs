@@ -61,7 +61,9 @@ impl CopyTask {
                 && (report.role == CopyRole::Primary || is_store_unresponsive(report));
             let deadline = match report.role {
                 _ if is_report_pending => started_at + DEMOTION_REPORT_TIMEOUT,
-                CopyRole::Unknown => return None,
+                CopyRole::Unknown if !(data.primary_demoted && is_store_unresponsive(report)) => {
+                    return None;
+                }
                 _ if data.primary_demoted => {
                     *demoted_at.get_or_insert_with(Instant::now) + SUCCESSOR_CATCH_UP_TIMEOUT
                 }

@@ -266,6 +266,28 @@ fn stuck_primary_moves_to_a_sibling_and_then_to_another_site() {
 }
 
 #[test]
+#[ignore = "a minute"]
+fn move_between_nodes_waits_for_a_slow_crash_recovery() {
+    if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = 'about 16MiB'");
+    scenario.start_primary_at_paris(Empty, [Standby; 3]);
+    // The shutdown checkpoint fails, so only the next start finds the final position. That start
+    // outlasts the driver's time limit.
+    let slow_start = "alter system set restore_command = 'mkdir /run/data/once && sleep 14; false'";
+    scenario.run_store_script(0, &["run", slow_start]).unwrap();
+    scenario.0.run_shell(0, "rmdir /run/data/pg/pg_logical/mappings").unwrap();
+    scenario.run_tierce_checked(2, &format!("nodes standby {}", BmcCluster::node_name(0)));
+    scenario.wait_for_acked_writes(&[1]);
+    scenario.0.run_shell(0, "test -d /run/data/once").expect("the start was slow");
+    let history = scenario.run_tierce_checked(2, "tickets history db");
+    let moved = history.lines().find(|line| line.contains("promotes its copy"));
+    assert!(moved.is_some_and(|line| line.ends_with("and loses nothing")), "{history}");
+    scenario.assert_no_writes_lost(1);
+}
+
+#[test]
 #[ignore = "half a minute"]
 fn lagging_sibling_replaces_a_stopped_primary_that_cannot_start() {
     if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {

@@ -46,6 +46,15 @@ pub(crate) struct LongRunOptions {
 
 const STEADY_SOAK_COMMAND: &str = "tierce-bench steady --check --only soak --minutes 30 --seed";
 
+// These filters select ignored tests. The piece `slow-tests` runs all that they leave out.
+const VARIANT_TESTS: &str = "test(/^data::|_site_pair_survives/)";
+const PEER_VARIANT_TESTS: &str =
+    "test(/^(compat|evacuate|lab|monitor|samba|cluster::(ctdb|pacemaker|redis))::/)";
+/// Their pieces provide a guest, a tool or a seed.
+const SPECIAL_TESTS: &str = "test(/guest|drbd|^(early|lending|twenty_years)::/)";
+/// Their modules or evidence pages give the commands.
+const MANUAL_MEASUREMENTS: &str = "test(/^scale::|::soak_races_|::measure_detection_times/)";
+
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     parts::RUSTDOC_CHECK,
     parts::CLIPPY,
@@ -191,24 +200,16 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     drbd_fault_job("drbd-5"),
     drbd_fault_job("drbd-6"),
     long_rust_test_job("variants", "runs the slow variants of Rust tests", |cx| {
-        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-        let filter = "test(/^data::|_site_pair_survives/) - test(major_upgrade)";
-        nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
+        run_ignored_tests(cx, &format!("({VARIANT_TESTS}) - test(major_upgrade)"))
     }),
     long_rust_test_job(
         "peer-variants",
         "runs slow tests with pcs, CTDB, Redis and routers",
-        |cx| {
-            let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-            let filter =
-                "test(/^(compat|evacuate|lab|monitor|samba|cluster::(ctdb|pacemaker|redis))::/)";
-            nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
-        },
+        |cx| run_ignored_tests(cx, PEER_VARIANT_TESTS),
     ),
     long_rust_test_job("slow-tests", "runs the remaining slow Rust tests", |cx| {
-        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
-        let filter = "test(/^(cluster::(sites|two_nodes)|dashboards|oracle|torn_writes)::/)";
-        nextest::run_and_record_results(cx, tests.args(["-E", filter]), &[])
+        let others = [VARIANT_TESTS, PEER_VARIANT_TESTS, SPECIAL_TESTS, MANUAL_MEASUREMENTS];
+        run_ignored_tests(cx, &format!("not ({})", others.join(" or ")))
     }),
     long_rust_test_job("twenty-years", "plays twenty years on shifted clocks", |cx| {
         let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
@@ -519,6 +520,11 @@ const fn large_model_check_job(name: &'static str) -> Part {
 /// Appends the seed to `line` as the last argument.
 fn run_with_seed(cx: &PartContext<'_>, line: &str) -> Result<()> {
     cx.run(cx.release_binary_command(line).arg(cx.settings.long_run_seed.to_string()))
+}
+
+fn run_ignored_tests(cx: &PartContext<'_>, filterset: &str) -> Result<()> {
+    let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+    nextest::run_and_record_results(cx, tests.args(["-E", filterset]), &[])
 }
 
 fn run_guest_tests(cx: &PartContext<'_>, filterset: &str) -> Result<()> {

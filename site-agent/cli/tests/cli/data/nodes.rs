@@ -274,13 +274,16 @@ fn move_between_nodes_waits_for_a_slow_crash_recovery() {
     let scenario = MultiNodeScenario::start("postgresql", "max-loss = 'about 16MiB'");
     scenario.start_primary_at_paris(Empty, [Standby; 3]);
     // The shutdown checkpoint fails, so only the next start finds the final position. That start
-    // outlasts the driver's time limit.
-    let slow_start = "alter system set restore_command = 'mkdir /run/data/once && sleep 14; false'";
-    scenario.run_store_script(0, &["run", slow_start]).unwrap();
-    scenario.0.run_shell(0, "rmdir /run/data/pg/pg_logical/mappings").unwrap();
+    // reads a pipe, which holds it up beyond the driver's time limit.
+    let sabotage = "cd /run/data/pg/pg_logical && rmdir mappings && \
+        mv replorigin_checkpoint /run/data/saved && mkfifo -m 644 replorigin_checkpoint";
+    scenario.0.run_shell(0, sabotage).unwrap();
     scenario.run_tierce_checked(2, &format!("nodes standby {}", BmcCluster::node_name(0)));
+    std::thread::sleep(Duration::from_secs(16));
+    assert!(scenario.acknowledged_writes(1).is_empty(), "{}", scenario.collect_diagnostics());
+    let resume = "timeout 9 dd if=/run/data/saved of=/run/data/pg/pg_logical/replorigin_checkpoint";
+    scenario.0.run_shell(0, resume).expect("the server is waiting for the pipe");
     scenario.wait_for_acked_writes(&[1]);
-    scenario.0.run_shell(0, "test -d /run/data/once").expect("the start was slow");
     let history = scenario.run_tierce_checked(2, "tickets history db");
     let moved = history.lines().find(|line| line.contains("promotes its copy"));
     assert!(moved.is_some_and(|line| line.ends_with("and loses nothing")), "{history}");

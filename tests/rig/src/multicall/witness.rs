@@ -6,7 +6,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `LOG` | `start|stop BEGAN ENDED PID`, nanoseconds of CLOCK_MONOTONIC |
+//! | `LOG` | `start\|stop BEGAN ENDED PID`, nanoseconds of CLOCK_MONOTONIC |
 //! | `LOG.stop` | input: an injected [`StopBehavior`]; such a stop is logged as `odd-stop` |
 //! | `LOG.broken` | input: while it exists, starts fail, as do monitors of a running service |
 //! | `LOG.BEGAN.life` | `FIRST LAST\n`, first and last heartbeat time, twenty digits each |

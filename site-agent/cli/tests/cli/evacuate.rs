@@ -171,7 +171,7 @@ fn is_within_prediction(report: &Value, min_factor: f64, max_factor: f64) -> boo
     let time = &report["plan"]["predicted"];
     let [low, high, took] =
         [&time["low_ms"], &time["high_ms"], &report["took_ms"]].map(|ms| ms.as_f64().unwrap());
-    println!("took {took} ms, predicted {time}");
+    println!("took {took} ms, predicted {time}, moves {}", report["moves"]);
     (low * min_factor..=high * max_factor).contains(&took)
 }
 

@@ -275,9 +275,22 @@ impl RequestContext<'_> {
         Box::pin(self.prepare_move(&name, &to, wait_ms)).await?;
         self.wait_for_notify_delay(notify_at).await;
         Box::pin(self.reject_target_with_broken_endpoints(&name, &to, wait_ms)).await?;
-        let success = self.move_ticket(name.clone(), to, note, wait_ms).await?;
+        let holder = self.current_holder(&name).await;
+        let success = self.move_ticket(name.clone(), to.clone(), note, wait_ms).await?;
         self.wait_for_former_primary(&name, wait_ms).await;
+        if let Some((from, _)) = holder {
+            self.record_move_duration(&name, &from, to);
+        }
         Ok(success)
+    }
+
+    /// Lets every site predict an evacuation. Its steps wait for whole requests, so the duration
+    /// includes the checks before the move and the wait after it.
+    fn record_move_duration(&self, name: &TicketName, from: &MemberName, to: MemberName) {
+        let took_ms = saturating_millis(self.started_at.elapsed());
+        let record = Command::from_ticket_update(name, from, TicketUpdate::Moved { to, took_ms });
+        let member = self.shared.member.clone();
+        tokio::spawn(async move { member.execute_command(record).await });
     }
 
     pub(super) async fn move_ticket(
@@ -287,27 +300,10 @@ impl RequestContext<'_> {
         note: String,
         wait_ms: u64,
     ) -> HandlerResult {
-        let move_started_at = Instant::now();
         let command = Command::Move { name: name.clone(), to: to.clone(), note };
-        let from = self.current_holder(&name).await;
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
-        let done = self
-            .wait_for_goal(
-                &name,
-                CommandGoal::Running { site: to.clone(), command_index: index },
-                wait_ms,
-            )
-            .await?;
-        // Record the move's duration in the ledger, so that it survives restarts and every site can
-        // use it to predict the next move.
-        if let Some((from, _)) = from {
-            let moved =
-                TicketUpdate::Moved { to, took_ms: saturating_millis(move_started_at.elapsed()) };
-            let record = Command::from_ticket_update(&name, &from, moved);
-            let member = self.shared.member.clone();
-            tokio::spawn(async move { member.execute_command(record).await });
-        }
-        Ok(done)
+        self.wait_for_goal(&name, CommandGoal::Running { site: to, command_index: index }, wait_ms)
+            .await
     }
 
     pub(super) async fn revoke_and_wait(

@@ -62,7 +62,7 @@ pub(super) enum EstimateBasis {
     Estimated,
     /// The start was measured, but the stop may take from zero up to its budget.
     StopBudget,
-    /// No start was measured, so there is no upper bound.
+    /// No start was measured, or no move of a ticket with data. There is no upper bound.
     Unknown,
 }
 
@@ -76,6 +76,8 @@ pub(super) struct TimeEstimate {
 }
 
 impl TimeEstimate {
+    const UNKNOWN: Self = Self { basis: EstimateBasis::Unknown, low_ms: 0, high_ms: None };
+
     fn exact(basis: EstimateBasis, ms: u64) -> Self {
         Self { basis, low_ms: ms, high_ms: Some(ms) }
     }
@@ -104,14 +106,16 @@ impl TimeEstimate {
                 high_ms: Some(step.predicted_ms),
             },
             (PlanStepKind::UnknownStart, Some(ms)) => Self::exact(EstimateBasis::Estimated, ms),
-            (PlanStepKind::UnknownStart, None) => {
-                Self { basis: EstimateBasis::Unknown, low_ms: 0, high_ms: None }
-            }
+            (PlanStepKind::UnknownStart, None) => Self::UNKNOWN,
             _ => Self::exact(EstimateBasis::Estimated, step.predicted_ms),
         });
-        parts.fold(Self::exact(EstimateBasis::Estimated, 0), |a, b| {
-            a.combine_bounds_with(b, u64::saturating_add)
-        })
+        // Only a move measures how long the primary prepares, and how long the standby catches up.
+        let preparation = if t.copies.is_empty() {
+            Self::exact(EstimateBasis::Estimated, 0)
+        } else {
+            Self::UNKNOWN
+        };
+        parts.fold(preparation, |a, b| a.combine_bounds_with(b, u64::saturating_add))
     }
 }
 
@@ -424,7 +428,7 @@ impl Planner<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tierce_api::control::{MemberView, PlanStep};
+    use tierce_api::control::{CopyView, MemberView, PlanStep};
     use tierce_api::finding::Finding;
 
     use super::*;
@@ -484,6 +488,23 @@ mod tests {
         assert_eq!(targets(&status), ["wien"]);
         (status.tickets[0].site, status.tickets[0].state) = (None, TicketState::Free);
         assert!(plan_evacuation(&status).refusal_reasons[0].starts_with("t0 must run first"));
+    }
+
+    #[test]
+    fn first_move_with_data_is_unbounded() {
+        let steps = vec![PlanStep {
+            kind: PlanStepKind::BudgetedStop,
+            predicted_ms: 350,
+            ..PlanStep::default()
+        }];
+        let plan = PlanView { steps, ..PlanView::default() };
+        let high_ms = |t: &TicketView| TimeEstimate::for_move(t, "paris", "rome", &plan).high_ms;
+        let mut ticket = TicketView::default();
+        assert_eq!(high_ms(&ticket), Some(350));
+        ticket.copies.push(CopyView::default());
+        assert_eq!(high_ms(&ticket), None);
+        ticket.move_durations_ms.insert("rome".into(), [("paris".into(), 4000)].into());
+        assert_eq!(high_ms(&ticket), Some(4000));
     }
 
     #[test]

@@ -33,7 +33,9 @@ fn basis_label_and_explanation(basis: EstimateBasis) -> (&'static str, &'static 
         EstimateBasis::StopBudget => {
             ("stop budget", "only a range: some stops were never measured")
         }
-        EstimateBasis::Unknown => ("unknown", "no upper bound: some starts were never measured"),
+        EstimateBasis::Unknown => {
+            ("unknown", "no upper bound: some starts, or some moves of data, were never measured")
+        }
     }
 }
 

@@ -169,8 +169,9 @@ fn assert_move_order(log: &str, from: &str, to: &str) {
 /// `max_factor` times the predicted upper bound.
 fn is_within_prediction(report: &Value, min_factor: f64, max_factor: f64) -> bool {
     let time = &report["plan"]["predicted"];
-    let [low, high, took] =
-        [&time["low_ms"], &time["high_ms"], &report["took_ms"]].map(|ms| ms.as_f64().unwrap());
+    let [low, took] = [&time["low_ms"], &report["took_ms"]].map(|ms| ms.as_f64().unwrap());
+    let high =
+        if time["basis"] == "unknown" { f64::INFINITY } else { time["high_ms"].as_f64().unwrap() };
     println!("took {took} ms, predicted {time}, moves {}", report["moves"]);
     (low * min_factor..=high * max_factor).contains(&took)
 }
